@@ -292,10 +292,9 @@ release: setup cluster-build ## Build all release artifacts in dist/VERSION: pac
 setup: ## Set up the development environment and its system packages; a no-op when up to date
 	@hack/setup dev $(VENV)
 
-# The pipeline runs both installations at the same time. Unlike a background job, it stops on Ctrl-C.
 .PHONY: test-setup
 test-setup:
-	@python=$$(hack/setup --python); "$$python" hack/kubernetes-tools >&2 | hack/setup test $(VENV)
+	@hack/setup test $(VENV)
 
 .PHONY: kubernetes-tools
 kubernetes-tools: setup ## Install kube-apiserver, etcd and helm for the tests, if micromamba is available

@@ -8,7 +8,6 @@ from __future__ import annotations
 import gc
 import os
 import random
-import re
 import signal
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -26,9 +25,6 @@ pytest_plugins = [
 ]
 
 TESTS = Path(__file__).parent
-
-QUICK_BY_DEFAULT = ("unit", "compat", "chart", "simulation")
-"""`make test` runs the tests of these directories unless they are marked slow or long."""
 
 NEED_THE_USERS_CACHE = ("tests/cluster/", "tests/e2e/", "tests/install/", "tests/integration/test_bench.py")
 """These tests find the local cluster, or the caches of pip and Go, in the user's cache directory."""
@@ -114,13 +110,8 @@ def new_seed(request: pytest.FixtureRequest) -> int:
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """For `make test`, do not import the files that cannot have a quick test."""
     is_test_file = collection_path.match("test_*.py") and TESTS in collection_path.parents
-    if config.option.markexpr != "quick" or not is_test_file:
-        return None
-    source = collection_path.read_text(encoding="utf-8")
-    is_all_slow = re.search(r"^pytestmark = .*pytest\.mark\.(slow|long)\b", source, flags=re.MULTILINE)
-    if collection_path.relative_to(TESTS).parts[0] in QUICK_BY_DEFAULT and not is_all_slow:
-        return None
-    return None if "mark.quick" in source else True
+    is_for_quick_tests = is_test_file and config.option.markexpr.startswith("quick and ")
+    return True if is_for_quick_tests and b"mark.quick" not in collection_path.read_bytes() else None
 
 
 gc.disable()
@@ -143,9 +134,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     for item in items:
         kind = kinds.get(item.path, "")
         if item.get_closest_marker("long"):
-            item.add_marker("slow")  # so that `-m "not slow"` leaves out long tests too
-        elif kind in QUICK_BY_DEFAULT and not item.get_closest_marker("slow"):
-            item.add_marker(pytest.mark.quick(by_default=True))
+            item.add_marker("slow")  # so that `make test` leaves out the long tests of a quick file
         if kind in TIME_LIMITS:
             item.add_marker(kind)
             if item.get_closest_marker("timeout") is None:

@@ -1,4 +1,4 @@
-"""Scale parametrized tests: a few cases run in ``make test``, more in ``make test-all``, and all in ``make long``."""
+"""Scale parametrized tests: a few cases are for `make test`, more for `make test-all`, the rest for `make long`."""
 
 from __future__ import annotations
 

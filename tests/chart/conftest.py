@@ -12,12 +12,6 @@ from tests.chart.helm import Helm, Render
 from tests.chart.toolsets import pytest_runtest_makereport, require, toolset_parameters  # noqa: F401 - a pytest hook
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Keep API servers out of `make test`, which starts one for the operator in tests/integration/kube."""
-    if "api" in item.fixturenames:
-        item.add_marker("slow")
-
-
 @pytest.fixture(scope="session", params=toolset_parameters())
 def toolset(request: pytest.FixtureRequest) -> Toolset:
     return request.param

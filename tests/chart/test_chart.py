@@ -25,7 +25,6 @@ def test_chart_passes_strict_lint(helm: Helm, values: str) -> None:
 
 
 @pytest.mark.parametrize("version", [OLDEST, "1.37.0"])
-@pytest.mark.slow
 def test_every_object_matches_its_kubernetes_schema(render: Render, version: str) -> None:
     # Most objects, above all the large CRDs, are the same with several values files.
     distinct = {json.dumps(manifest): manifest for values in VALUES for manifest in render(values)}
@@ -104,7 +103,6 @@ def test_operator_receives_the_pull_secrets_for_the_pods_of_worlds(render: Rende
     assert settings_of(render("full")).image.pull_secrets == ("pull", "mirror")
 
 
-@pytest.mark.slow
 def test_operator_knows_which_buckets_its_own_policy_allows(render: Render) -> None:
     assert settings_of(render()).object_store_ports == (80, 443, 9000)
     full = settings_of(render("full"))
@@ -144,7 +142,6 @@ def test_replicated_operator_is_spread_and_can_have_a_disruption_budget_unlike_a
     assert not budget["selector"]["matchLabels"].items() <= only(objects, "Pod")["metadata"]["labels"].items()
 
 
-@pytest.mark.slow
 def test_operator_is_evicted_quickly_from_a_failed_node_by_default(render: Render) -> None:
     def stays(*settings: str) -> dict[str, int | None]:
         found = only(render("", *settings), "Deployment")["spec"]["template"]["spec"]["tolerations"]
@@ -157,7 +154,6 @@ def test_operator_is_evicted_quickly_from_a_failed_node_by_default(render: Rende
     assert stays(f"{own}.operator=Exists") == {"": None}
 
 
-@pytest.mark.slow
 def test_pods_opt_out_of_service_meshes_by_default(render: Render) -> None:
     def made(*settings: str) -> list[dict[str, Any]]:
         objects = render("", *settings)

@@ -58,7 +58,6 @@ def test_containers_are_restricted_have_limits_and_get_no_secret_as_a_variable(r
         assert all("secretKeyRef" not in entry.get("valueFrom", {}) for entry in container["env"]), where
 
 
-@pytest.mark.slow
 def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
     objects = render(serves="security.openshift.io/v1")
     for where, spec in pods(objects).items():
@@ -103,7 +102,6 @@ def test_operator_network_policy_restricts_ingress_and_egress(render: Render) ->
     assert "ports" not in worlds, "the operator needs both the HTTP port and the internal port"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("lists", "admitted"),
     [(["nodeMetricsFrom"], "nodeMetricsFrom"), (["nodeMetricsFrom", "ingressFrom"], "ingressFrom")],
@@ -235,12 +233,10 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
     assert written == {"get", "list", "watch"}
 
 
-@pytest.mark.slow
 def test_permissions_for_routes_can_be_withheld(render: Render) -> None:
     rules = only(render("", "rbac.routes=false"), "ClusterRole", NAME)["rules"]
     assert not {"ingresses", "httproutes"} & {resource for rule in rules for resource in rule["resources"]}
 
 
-@pytest.mark.slow
 def test_rbac_objects_can_be_disabled(render: Render) -> None:
     assert of_kind(render("", "rbac.create=false"), *ROLES, "RoleBinding", "ClusterRoleBinding") == []

@@ -49,7 +49,6 @@ def test_crd_is_within_the_size_budget(kind: str) -> None:
     assert applied_size(crd(kind)) < SIZE_BUDGET, "see 'The API stays at v1alpha1' in docs/develop/decisions.md"
 
 
-@pytest.mark.slow
 def test_shortening_keeps_every_field_and_all_validation_of_the_spec(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(crds, "shorten_world_schema", lambda full: full)
     full = crds.build_crd(crds.KINDS[0])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]

@@ -5,8 +5,6 @@ from __future__ import annotations
 import json
 from pathlib import Path
 
-import pytest
-
 from agentworld_client.nodes.disk_time import MAX_SECONDS
 from tests.dashboard import HIBERNATED, NONE, UNKNOWN, build_queries, read_panels
 from tests.programs import promtool
@@ -126,7 +124,6 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
 }
 
 
-@pytest.mark.slow
 def test_first_row_shows_faults_and_never_takes_a_missing_series_for_health(tmp_path: Path) -> None:
     queries = build_queries()
     cases = [

@@ -62,7 +62,6 @@ def test_service_monitor_selects_the_operator(render: Render) -> None:
     assert re.fullmatch(job, service["metadata"]["name"])
 
 
-@pytest.mark.slow
 def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> None:
     def places(*settings: str) -> object:
         return only(render("metrics", *settings), "PodMonitor")["spec"]["namespaceSelector"]
@@ -86,7 +85,6 @@ def test_pod_monitor_scrapes_each_pod_once(render: Render) -> None:
         assert targets == [("https", 8081)]
 
 
-@pytest.mark.slow
 def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) -> None:
     def notes(*settings: str) -> str:
         options = [word for setting in settings for word in ("--set", setting)]
@@ -127,13 +125,11 @@ def test_every_alert_has_a_description_and_is_documented() -> None:
         assert f"| `{rule['alert']}` | {rule['labels']['severity']} | {rule.get('for', '0m')} |" in manual
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cases", ["alerts_test.yaml", "alerts_hours_test.yaml"])
 def test_alerts_fire_and_resolve_under_promtool(cases: str) -> None:
     promtool("test", "rules", str(ROOT / "tests" / "chart" / cases))
 
 
-@pytest.mark.slow
 def test_dashboard_queries_are_valid_promql(tmp_path: Path) -> None:
     asked = {place: text for place, text in expressions() if not text.startswith("label_values")}
     # Grafana fills in its variables.

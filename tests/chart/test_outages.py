@@ -21,8 +21,6 @@ import pytest
 from tests.chart.helm import CHART, read
 from tests.programs import promtool
 
-pytestmark = pytest.mark.slow
-
 OUTAGES = Path(__file__).parent / "outages"
 FIRES_WITHIN_SECONDS = {"power_loss": 195, "power_loss_with_operator": 150, "drain_without_operator": 165}
 """The two minutes of the rule, and the time to notice the fault. The operator needs a minute for a lost gateway."""

@@ -75,7 +75,6 @@ def every_pod(render: Render) -> dict[str, Pod]:
     return pods
 
 
-@pytest.mark.slow
 def test_every_pod_passes_the_stock_policies(every_pod: dict[str, Pod]) -> None:
     assert {name: broken for name, pod in every_pod.items() if (broken := broken_rules(pod))} == {}
 
@@ -90,7 +89,6 @@ def test_every_pod_passes_restricted_pod_security_admission(every_pod: dict[str,
         assert answer.code == 201, f"{name}: {answer.message}"
 
 
-@pytest.mark.slow
 def test_a_limit_of_ephemeral_storage_reaches_every_pod_of_the_chart_and_of_a_world(render: Render) -> None:
     pods = operator_pods({"resources": {"limits": {"ephemeral-storage": "1Gi"}}})
     pods |= pods_in(render("", "operator.resources.limits.ephemeral-storage=100Mi"))

@@ -12,8 +12,6 @@ import yaml
 from agentworld_operator.plan.defaults import NO_DEFAULTS, WorldDefaults, parse_defaults
 from tests.chart.helm import CHART, Helm, read
 
-pytestmark = pytest.mark.slow
-
 
 def install(helm: Helm, directory: Path, defaults: Any) -> WorldDefaults | str:
     """Return the defaults as the operator reads them, or helm's error."""

@@ -14,11 +14,11 @@ from localcluster.kubernetes_tools import Toolset
 find_toolsets = cache(kubernetes_tools.find_toolsets)
 
 
-def toolset_parameters(*first_marks: pytest.MarkDecorator) -> list[Any]:
-    """Return one fixture parameter per toolset. The first has the given marks, and the second is long."""
+def toolset_parameters() -> list[Any]:
+    """Return one fixture parameter per toolset. All but the first are long."""
     first, *others = find_toolsets()
     return [
-        pytest.param(first, id=first.label, marks=first_marks),
+        pytest.param(first, id=first.label),
         *(pytest.param(toolset, id=toolset.label, marks=pytest.mark.long) for toolset in others),
     ]
 

@@ -52,14 +52,6 @@ class ReleasedWorld:
     gateway: str
 
 
-def pytest_itemcollected(item: pytest.Item) -> None:
-    """Have `make test` start only the oldest release's world, which also needs a migration."""
-    if "relic" in item.fixturenames and item.callspec.params["release"] != RELEASE:
-        item.add_marker("slow")
-    elif "relic" in item.fixturenames and not any(item.get_closest_marker(name) for name in ("slow", "long")):
-        item.add_marker("quick")
-
-
 @pytest.fixture(scope="session", params=RELEASES, ids=lambda directory: directory.name)
 def release(request: pytest.FixtureRequest) -> Path:
     """Return the directory with the files of each release in turn."""

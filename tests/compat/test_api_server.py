@@ -20,8 +20,6 @@ from tests.chart.toolsets import require, toolset_parameters
 from tests.compat.conftest import RELEASE_7, RELEASES
 from tests.waiting import wait_until
 
-pytestmark = pytest.mark.slow
-
 Object = dict[str, Any]
 MERGE_PATCH = "application/merge-patch+json"
 APPLY_PATCH = "application/apply-patch+yaml"

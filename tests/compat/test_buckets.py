@@ -22,7 +22,6 @@ SEGMENTS = "**/segments/**/*.gz"
 head_of = itemgetter("genesis_hash", "height", "block_hash", "state_root")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recording", [RELEASE_2, RELEASE_3], ids=lambda directory: directory.name)
 async def test_bucket_of_an_older_release_is_restored(recording: Path, tmp_path: Path) -> None:
     extract(recording / "bucket.tar.xz", tmp_path)
@@ -55,7 +54,6 @@ async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording
                 assert (await verify(client.url))["height"] > last["height"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "recording",
     [

@@ -17,8 +17,6 @@ from tests.compat.conftest import RELEASE_6
 from tests.unit.agentworld.test_parameters import invoke
 from tests.unit.control.test_lost_build import REVISION, ControlPlane, World, step
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 def recorded(tmp_path) -> Path:

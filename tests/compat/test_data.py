@@ -92,7 +92,6 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
     source.close()
 
 
-@pytest.mark.quick
 @pytest.mark.parametrize(
     ("archive", "state_root"),
     [
@@ -181,7 +180,6 @@ def test_commands_read_the_past_of_a_restarted_world(relic: ReleasedWorld, comma
     assert result.exit_code == 0, result.output
 
 
-@pytest.mark.slow
 def test_restarted_world_accepts_its_manifests_without_the_retired_fields(tmp_path: Path) -> None:
     """Among them is ``genesis.parameters``, and a genesis is immutable."""
     extract(RELEASE_7 / "world.tar.xz", tmp_path)

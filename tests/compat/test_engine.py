@@ -10,7 +10,6 @@ from agentworld_sandbox import WasmSandbox
 from tests.compat.engine_vectors import CASES, VECTORS
 
 RECORDED = json.loads(VECTORS.read_text(encoding="utf-8"))
-SLOW = ("replay of rules.tar.xz",)
 
 
 @pytest.fixture(scope="module")
@@ -18,9 +17,7 @@ def sandbox():
     return WasmSandbox()
 
 
-@pytest.mark.parametrize(
-    "name", [pytest.param(name, marks=[pytest.mark.slow] if name in SLOW else []) for name in CASES]
-)
+@pytest.mark.parametrize("name", CASES)
 def test_module_call_matches_its_recorded_outcome(sandbox, name):
     if name.startswith("recursion") and name not in RECORDED:
         pytest.skip("no depth is recorded for this platform; run `python -m tests.compat.engine_vectors`")

@@ -35,8 +35,6 @@ OLDER_SCENARIOS = [
     *SCENARIOS,
 ]
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(scope="module")
 def environment(tmp_path_factory):

@@ -36,7 +36,6 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
     assert sorted(row["stock"] for row in namespace["rows"]) == [*stocks, 99]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recording", since(RELEASE_4))
 def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(
     recording: Path, results: Path, capsys: pytest.CaptureFixture

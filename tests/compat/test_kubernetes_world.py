@@ -158,7 +158,6 @@ async def test_the_operator_keeps_the_generated_credentials_and_the_pods(
             assert harness.kube.read(kind, name)["metadata"]["uid"] == before["metadata"]["uid"], name
 
 
-@pytest.mark.slow
 async def test_the_operator_restores_the_key_backup(recording: Recording, endpoint: str) -> None:
     harness = recording.empty_cluster()
     put_secret(harness, "s3", SECRET["stringData"])
@@ -176,7 +175,6 @@ async def test_the_operator_restores_the_key_backup(recording: Recording, endpoi
     assert harness.events("RestoreWarning") == []
 
 
-@pytest.mark.slow
 async def test_a_local_world_is_restored_from_the_key_backup_alone(recording: Recording, endpoint: str) -> None:
     folder, world = recording.folder, WorldDir(recording.folder / "restored")
     (folder / "s3.json").write_text(json.dumps(SECRET))

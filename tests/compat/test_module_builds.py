@@ -16,8 +16,6 @@ from agentworld_supervisor.module_build import build_source
 from tests.compat.conftest import RELEASE_3, RELEASE_4, RELEASE_5, RELEASE_6, RELEASE_7, RELEASE_8, RELEASES
 from tests.counter import CODE
 
-pytestmark = pytest.mark.slow
-
 RULES = (
     b"from agentworld import on\nfrom rates import BASE\nTAX = 1\n@on('town.pay')\ndef pay(state, action):\n    pass\n"
 )

@@ -42,7 +42,6 @@ def gateway(unpacked: Path, tokens: dict[str, str]) -> Iterator[str]:
         yield url
 
 
-@pytest.mark.quick
 async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: Path) -> None:
     extract(RELEASE_3 / "protected.tar.xz", tmp_path)
     source = DataDirSource(tmp_path / "world")
@@ -54,7 +53,6 @@ async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: P
     assert check(tmp_path / "world/nodes/vault-0/data").is_intact
 
 
-@pytest.mark.slow
 def test_module_stays_active_without_another_deployment(
     unpacked: Path, gateway: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -66,7 +64,6 @@ def test_module_stays_active_without_another_deployment(
     assert (module["phase"], module["version"], module["built_by"]) == ("Active", "1.0.0", "0.2.0")
 
 
-@pytest.mark.slow
 async def test_tokens_keep_their_roles_and_players_their_secrets(
     unpacked: Path, tokens: dict[str, str], gateway: str
 ) -> None:

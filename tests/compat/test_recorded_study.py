@@ -19,7 +19,6 @@ from tests.compat.conftest import RELEASE_5, RELEASE_8, since
 from tests.readme import ROOT
 
 
-@pytest.mark.slow
 def test_a_released_study_reruns_to_its_state_root_unless_an_answer_was_edited(tmp_path):
     with tarfile.open(ROOT / "tests/compat/study-0.3.0.tar.xz") as archive:
         for member in filter(tarfile.TarInfo.isfile, archive):
@@ -33,7 +32,6 @@ def test_a_released_study_reruns_to_its_state_root_unless_an_answer_was_edited(t
         study.rerun(tmp_path)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recording", since(RELEASE_5))
 def test_released_studies_rerun_and_resume_without_asking_again(recording, tmp_path):
     extract(recording / "studies.tar.xz", tmp_path)
@@ -56,7 +54,6 @@ def test_released_studies_rerun_and_resume_without_asking_again(recording, tmp_p
     assert (repaired.world.module_state("dice"), model.requests) == (finished.world.module_state("dice"), 0)
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*scripted:UserWarning")  # one answer was unreadable for that release
 def test_turns_that_saw_only_a_page_stay_valid_and_new_turns_see_everything(tmp_path, capsys):
     extract(ROOT / "tests/compat/discussion-0.4.0.tar.xz", tmp_path)

@@ -26,8 +26,6 @@ from tests.integration.buckets import serving
 from tests.integration.worlds import run_cli
 from tests.waiting import until
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(params=[RELEASE_6, RELEASE_7], ids=lambda directory: directory.name)
 def manifest(request, tmp_path):

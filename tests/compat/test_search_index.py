@@ -52,7 +52,6 @@ async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_s
             assert len(listed) < 10 < end // 10  # the index may list a block without a match
 
 
-@pytest.mark.slow
 async def test_the_directory_answers_like_a_scan(world: Path) -> None:
     """``test_ticket_world`` asks the restarted node the same questions."""
     with closing(DataDirSource(world)) as source:

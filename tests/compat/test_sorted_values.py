@@ -22,8 +22,6 @@ from tests.compat.conftest import RELEASE_7
 from tests.unit.agentworld.test_parameters import invoke
 from tests.unit.core.world.modules.governed import GovernedWorld
 
-pytestmark = pytest.mark.slow
-
 SHELF = b"""
 from agentworld import emit, on, rows, start
 

@@ -64,7 +64,6 @@ async def check_tuples_order_and_clock(team: GatewayClient) -> None:
     assert max(batch.stopped_ms for batch in batches) >= 15_000, "the recording must have an outage"
 
 
-@pytest.mark.quick
 async def test_data_directory_is_intact_and_replays_with_the_same_report(
     recording: Path, recorded: dict[str, Any], unpacked: Path
 ) -> None:
@@ -80,7 +79,6 @@ async def test_data_directory_is_intact_and_replays_with_the_same_report(
     assert check(unpacked / "world/nodes/pond-0/data").is_intact
 
 
-@pytest.mark.slow
 async def test_restarted_world_has_its_history_and_accepts_tickets_but_not_old_keys_or_banned_agents(
     recording: Path, recorded: dict[str, Any], unpacked: Path
 ) -> None:
@@ -126,7 +124,6 @@ async def test_restarted_world_has_its_history_and_accepts_tickets_but_not_old_k
                 await check_tuples_order_and_clock(team)
 
 
-@pytest.mark.slow
 def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any], unpacked: Path) -> None:
     port, manifests, restored = free_port(), unpacked / "manifests", unpacked / "restored"
     credentials = unpacked / "credentials.json"
@@ -144,7 +141,6 @@ def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any],
     assert read_keys(restored) == read_keys(unpacked / "world")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("recording", since(RELEASE_5))
 async def test_pruned_blocks_are_served_from_the_bucket(recorded: dict[str, Any], unpacked: Path) -> None:
     port, world, manifest = free_port(), unpacked / "world", unpacked / "manifests/pruning.yaml"

@@ -17,10 +17,7 @@ from agentworld_util.forks import ForkServer
 from tests.readme import ROOT
 from tests.waiting import wait_until
 
-pytestmark = [
-    pytest.mark.slow,
-    pytest.mark.skipif(not find_spec("distributed"), reason="needs Dask: pip install distributed"),
-]
+pytestmark = pytest.mark.skipif(not find_spec("distributed"), reason="needs Dask: pip install distributed")
 
 PYTHONPATH = os.pathsep.join(filter(None, [os.environ.get("PYTHONPATH"), str(ROOT)]))
 RULES = """

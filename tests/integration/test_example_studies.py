@@ -14,8 +14,6 @@ from agentworld.studies import read_turns
 from tests.model_api import completion, serve_model_api
 from tests.readme import ROOT
 
-pytestmark = pytest.mark.slow
-
 FISHERS = ["ada", "bob", "cy", "di", "eve"]
 MONTHS, SEEDS = 3, 2
 

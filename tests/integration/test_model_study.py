@@ -18,8 +18,6 @@ from tests import processes
 from tests.model_api import api_error, completion, is_probe, serve_model_api
 from tests.readme import ROOT
 
-pytestmark = pytest.mark.slow
-
 STUDY = ROOT / "examples" / "models" / "study.py"
 KEY = "k3y-7ch"  # too short to be recognized by its form
 OUTCOMES = ("acted", "abstained", "invalid", "refused", "truncated", "filtered", "timeout", "error")

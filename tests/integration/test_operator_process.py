@@ -54,7 +54,6 @@ async def test_operator_exits_on_sigterm_before_resource_discovery_succeeds(tmp_
         assert await asyncio.wait_for(process.wait(), PATIENCE) == 0
 
 
-@pytest.mark.slow
 async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_waking(tmp_path: Path) -> None:
     kube = FakeKube()
     api, nodes = KubeServer(kube), NodeServer([FakeNodes(kube, network=network())])

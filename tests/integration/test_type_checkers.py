@@ -13,8 +13,6 @@ import pytest
 from agentworld.world import World
 from tests.js_packages import ROOT
 
-pytestmark = pytest.mark.slow
-
 # Strict mode reports an ignore comment that is not needed, so each of them proves an error.
 TABLES = """\
 from typing import Any, assert_type

@@ -8,6 +8,9 @@ import pytest
 
 from tests.simulation.__main__ import main
 
+pytestmark = pytest.mark.quick
+
+
 SUMMARY = re.compile(r"simulate: (ok|violations=\d+) seeds=\d+ events=\d+ seconds=[\d.]+ events_per_second=\d+")
 
 

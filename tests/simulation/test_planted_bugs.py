@@ -10,7 +10,6 @@ from tests.simulation.nodes.bugs import BUGS as NODE_BUGS
 from tests.simulation.runner import SIMULATOR
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bug", few_of(BUGS, 3, 3), ids=lambda bug: bug.slug)
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)

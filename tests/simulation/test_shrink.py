@@ -11,6 +11,9 @@ from tests.simulation.runner import SIMULATOR, Run, run_seed, run_with, setup_of
 from tests.simulation.shrink import shrink
 from tests.simulation.world import Setup
 
+pytestmark = pytest.mark.quick
+
+
 TRIES = 60
 LONG = 150
 
@@ -36,10 +39,12 @@ def is_long(run: Run) -> bool:
     return run.violation is not None and sum(1 for _ in run.world.kernel.history.lines()) > LONG
 
 
+@pytest.mark.slow
 def test_passing_run_is_not_shrunk() -> None:
     assert shrink(functools.partial(run_seed, 0), Setup()) is None
 
 
+@pytest.mark.slow
 def test_history_lists_commits_and_votes_in_chronological_order() -> None:
     run = run_seed(0, Setup(history=True))
     lines = list(run.world.kernel.history.lines())

@@ -61,20 +61,17 @@ def test_new_worlds_violate_no_oracle(new_seed: int) -> None:
     check_seeds(new_seed, 200)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("validators", [2, 3, 4, 7])
 def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_seed: int) -> None:
     run = run_seed(sim_seed, Setup(adjust=losing_disks(validators)))
     assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
 
 
-@pytest.mark.slow
 def test_rounds_that_are_given_up_wrongly_cost_only_time(sim_seed: int) -> None:
     run = run_seed(sim_seed, Setup(adjust=taking_turns_with_misjudgements))
     assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
 
 
-@pytest.mark.slow
 def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
     """Set order and object ids differ between processes, and must not affect a run."""
     code = (
@@ -105,7 +102,6 @@ KINDS = (
 )
 
 
-@pytest.mark.slow
 def test_every_fault_lie_and_rare_state_is_reached() -> None:
     """The oracles prove nothing about states that the simulator never reaches."""
     missing = set(REACHED)

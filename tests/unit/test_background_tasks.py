@@ -27,6 +27,9 @@ from tests.unit.operator.harness import running
 from tests.unit.operator.operating import create_controller, reconciled
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 ADVICE = "name each background task, and give it a row in tests/background_tasks.py"
 PRODUCT = (str(TESTS.parent / "node"), str(TESTS.parent / "operator"))
 

@@ -7,8 +7,6 @@ import re
 from collections.abc import Iterator
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parents[2]
 DESTROYS = re.compile(
     r"\b(delete|rm|reset|patch|overwrite|wipe|erase)\b|\bremove (this|the (file|folder|object|volume))\b"
@@ -164,7 +162,6 @@ def texts(source: ast.Module) -> Iterator[str]:
             yield node.value
 
 
-@pytest.mark.quick
 def test_every_destructive_advice_is_listed_with_a_test_or_as_harmless() -> None:
     found = [
         (path.relative_to(ROOT), text)

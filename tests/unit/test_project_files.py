@@ -7,9 +7,13 @@ import re
 import tomllib
 from pathlib import Path
 
+import pytest
 import yaml
 
 from agentworld_core.world.modules.provenance import CURRENT_RELEASE
+
+pytestmark = pytest.mark.quick
+
 
 ROOT = Path(__file__).parents[2]
 

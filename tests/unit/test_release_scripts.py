@@ -72,7 +72,6 @@ def test_a_registry_is_a_host_with_an_optional_path(text):
         parse_registry(text)
 
 
-@pytest.mark.slow
 def test_the_released_chart_points_to_the_released_images(tmp_path):
     target = tmp_path / "chart"
     write_chart(target, parse_registry("oci://example.com/Team/"), source_url="https://example.com/source")

@@ -15,6 +15,9 @@ import pytest
 from packaging.requirements import Requirement
 from packaging.version import Version
 
+pytestmark = pytest.mark.quick
+
+
 ROOT = Path(__file__).parents[2]
 
 # The modules that `agentworld_core` may import. Unlike a denylist, an allowlist cannot miss a new module.
@@ -91,7 +94,7 @@ def sleeps(nodes: Iterable[ast.AST]) -> Iterator[int]:
             yield node.lineno
 
 
-@pytest.mark.quick
+@pytest.mark.slow
 def test_core_imports_only_allowlisted_pure_modules() -> None:
     impure = [
         f"{place(path, line)} imports {module}"
@@ -102,6 +105,7 @@ def test_core_imports_only_allowlisted_pure_modules() -> None:
     assert not impure, "agentworld_core must not know clock, chance or input and output\n" + "\n".join(impure)
 
 
+@pytest.mark.slow
 def test_core_does_not_generate_keys_or_random_bytes() -> None:
     """`cryptography` and `nacl` are allowed imports, but their randomness may be used only outside the core."""
     generated = [
@@ -132,6 +136,7 @@ def nondeterminism(node: ast.AST) -> Iterator[str]:
             yield f"the order of the set {ast.unparse(found)}"
 
 
+@pytest.mark.slow
 def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
     # These calls are in __hash__ methods and do not affect any ordering.
     allowed = {f"node/agentworld_core/{name}.py: a call of hash" for name in ("world/tree", "dataclass")}
@@ -169,6 +174,7 @@ def test_the_listed_tests_of_default_settings_exist() -> None:
     assert not missing, "name another test with the same default in tests/defaults.md"
 
 
+@pytest.mark.slow
 def test_errors_are_not_swallowed() -> None:
     silent = [
         place(path, node.lineno)

@@ -51,7 +51,6 @@ def trade(town, action):
 """
 
 
-@pytest.mark.slow
 def test_the_work_of_a_rule_does_not_grow_with_the_rows(tmp_path: Path) -> None:
     script = tmp_path / "town.py"
     script.write_text(TRADE_RULES)
@@ -69,7 +68,6 @@ def test_the_work_of_a_rule_does_not_grow_with_the_rows(tmp_path: Path) -> None:
     assert lines_with(rows=10_000) < MAX_GROWTH * lines_with(rows=100)
 
 
-@pytest.mark.slow
 def test_the_work_of_a_block_does_not_grow_with_the_objects() -> None:
     def lines_with(objects: int) -> int:
         chain = chain_from_genesis(make_genesis(["v0"], NO_SNAPSHOTS))
@@ -85,7 +83,6 @@ def test_the_work_of_a_block_does_not_grow_with_the_objects() -> None:
     assert lines_with(objects=20_000) < MAX_GROWTH * lines_with(objects=200)
 
 
-@pytest.mark.slow
 def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     instructions: list[None] = []
     connect = sqlite3.connect
@@ -126,7 +123,6 @@ def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monk
     assert 0 < late_sql < 1.2 * early_sql
 
 
-@pytest.mark.slow
 def test_the_work_of_the_mempool_does_not_grow_with_the_backlog() -> None:
     def lines_with(backlog: int) -> tuple[int, int]:
         mempool = Mempool(MempoolLimits(), BatchLimits(max_actions=32))

@@ -37,8 +37,6 @@ from agentworld_util.ca_bundle import apply_trust_policy, create_tls_context
 from agentworld_util.certificates import load_key_pair
 from tests.authority import Authority
 
-pytestmark = pytest.mark.slow
-
 ROOT = Path(__file__).resolve().parents[2]
 PLAIN, INTERMEDIATE = Authority(is_plain=True), Authority(Authority())
 ACCEPTED = {"plain CA": PLAIN.issue(), "intermediate CA": INTERMEDIATE.issue()}

@@ -73,7 +73,7 @@ async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling() -
     assert condition(harness, "QuorumAvailable") == ("False", "QuorumLost")
 
 
-@pytest.mark.parametrize(("replicas", "expected"), [(4, "False"), pytest.param(7, "True", marks=pytest.mark.slow)])
+@pytest.mark.parametrize(("replicas", "expected"), [(4, "False"), (7, "True")])
 async def test_fault_tolerance_accounts_for_unreachable_validators(replicas: int, expected: str) -> None:
     harness = await running(replicas)
     harness.nodes.unreachable = ["aurora-1"]
@@ -161,7 +161,7 @@ def upgrade_with_an_old_validator(harness: Harness) -> None:
         (stall, "waits for the proposal of aurora-0"),
         (add_validator_that_never_syncs, "aurora-4: no peer has answered yet"),
         (silence_gateway, "aurora-gateway-0: "),
-        pytest.param(rotate_key_of_suspended_validator, "key aurora-3: ", marks=pytest.mark.slow),
+        (rotate_key_of_suspended_validator, "key aurora-3: "),
         (upgrade_with_an_old_validator, f"protocol version {MAX_PROTOCOL_VERSION}"),
     ],
     ids=["stall", "never_syncs", "silent_gateway", "rotation", "upgrade"],
@@ -186,7 +186,6 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
     assert len(harness.events("ProgressDeadlineExceeded")) == 1
 
 
-@pytest.mark.slow
 async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     harness = await running(4)
     # A new pod counts as restarting, even if it is created after the operator has read the time for its reconcile.
@@ -200,7 +199,6 @@ async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     assert harness.now_ms - began_ms > FIVE_MINUTES_MS
 
 
-@pytest.mark.slow
 async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -246,7 +244,6 @@ async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> N
     assert condition(harness, "Degraded") == HEALTHY
 
 
-@pytest.mark.slow
 async def test_quorum_loss_during_a_restart_does_not_degrade_the_world() -> None:
     harness = await running(3)
     waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED, "sync_kind": "no_quorum"}

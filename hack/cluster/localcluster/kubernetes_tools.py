@@ -3,8 +3,8 @@
 Each program comes from the PATH, or else from a conda-forge environment in the user's cache directory. The local
 cluster's build from source is a second source, with a newer Kubernetes version.
 
-A few slow tests also run Prometheus, promtool or Traefik. `provide` installs each of these on its first use, so that
-`make test` does not download them. Only `install` and `provide` change anything on disk.
+A few tests also run Prometheus, promtool or Traefik. `provide` installs each of these on its first use.
+Only `install` and `provide` change anything on disk.
 """
 
 import hashlib

@@ -28,7 +28,7 @@ from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import DEFINITIONS, Answer, ApiServer, running
 from tests.chart.crd import ROOT
 from tests.chart.helm import CHART, Helm, Manifest, read
-from tests.chart.toolsets import require, toolset_parameters
+from tests.chart.toolsets import require
 from tests.integration.kube.conftest import Kubernetes
 from tests.integration.node.protected_node import ProtectedNode
 from tests.integration.test_player_tokens import present, register
@@ -134,12 +134,6 @@ def create_pod_environment(kubernetes: Kubernetes, directory: Path) -> dict[str,
         "HOME": str(directory),
         "PYTHONPATH": os.pathsep.join([str(ROOT / "node"), str(ROOT / "operator")]),
     }
-
-
-@pytest.fixture(scope="module", params=toolset_parameters(pytest.mark.quick))
-def toolset(request: pytest.FixtureRequest) -> Toolset:
-    """The Kubernetes version under test. `make test` runs these tests with the first version."""
-    return request.param
 
 
 @pytest.fixture(scope="module")

@@ -99,7 +99,6 @@ def wait_for_access(namespace: Namespace, status: int) -> None:
     wait_until(lambda: namespace.api.call("GET", path, user=ACCOUNT).code == status, f"status {status} for {path}")
 
 
-@pytest.mark.slow
 def test_a_forbidden_namespace_does_not_affect_the_others_and_is_served_when_it_returns(
     kubernetes: Kubernetes, environment: dict[str, str], tmp_path: Path
 ) -> None:
@@ -144,7 +143,6 @@ def wait_for_reason(namespace: Namespace, kind: str, name: str, reason: str) -> 
     wait_until(has_reason, f"{kind} {name} has the reason {reason}")
 
 
-@pytest.mark.slow
 def test_a_deep_object_is_invalid_on_its_own_for_the_leader_and_for_the_standby(
     kubernetes: Kubernetes, environment: dict[str, str], deep: list[Any], tmp_path: Path
 ) -> None:

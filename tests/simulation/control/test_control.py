@@ -61,7 +61,6 @@ def fields_in(node: dict[str, Any], path: str) -> Iterator[str]:
         yield from fields_in(child, f"{path}{'' if path.endswith(' ') else '.'}{name}")
 
 
-@pytest.mark.quick
 def test_every_field_is_drawn_or_excluded_with_a_reason() -> None:
     fields = [path for kind in FILES for path in fields_in(schema(kind)["properties"]["spec"], f"{kind} ")]
     drawn = {path for item in EDITS.values() for path in item.paths}
@@ -71,7 +70,6 @@ def test_every_field_is_drawn_or_excluded_with_a_reason() -> None:
     assert [path for path, covered in excluded.items() if not covered or drawn.intersection(covered)] == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(SEQUENCES))
 def test_sequences_of_edits_violate_no_oracle(seed: int) -> None:
     check_seed(seed)
@@ -94,23 +92,19 @@ def test_a_revocation_that_meets_a_hibernation_is_not_reported_as_converged() ->
     check_steps(2782255709, recorded_steps(2782255709))
 
 
-@pytest.mark.slow
 def test_the_rotation_of_a_suspended_validator_names_its_remedy() -> None:
     check_steps(2619377845, recorded_steps(2619377845))
 
 
-@pytest.mark.slow
 def test_a_refused_directory_is_not_signed_again_while_a_revoked_validator_leaves_no_quorum() -> None:
     steps = [("go-offline", 6332), ("delete", 437), ("revoke", 8763), ("scale", 4431), ("patch-validator", 8894)]
     check_steps(3752786386, steps)
 
 
-@pytest.mark.slow
 def test_a_world_is_not_done_while_its_nodes_hold_a_directory_that_a_revocation_has_withdrawn() -> None:
     check_steps(30218, [("scale", 7352), ("wait-for-directory", 12), ("undo", 0), ("revoke", 994)])
 
 
-@pytest.mark.slow
 def test_a_refused_patch_of_a_validator_that_was_just_generated_is_reported_as_an_edit() -> None:
     check_steps(50091, [("apply-over", 6401), ("undo", 0), ("wait", 1), ("apply-over", 9854)])
 
@@ -153,7 +147,6 @@ def test_every_bug_can_be_planted() -> None:
             bug.patch(patch)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of((0, 4), some=1))
 def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
     code = f"from tests.simulation.control.runner import simulate; print(simulate({seed}).digest)"

@@ -34,7 +34,6 @@ async def silence(user: User, cause: str, *, is_on: bool) -> None:
     await user.plane.settle()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cause", ["hibernated", "paused", "suspend", "away"])
 @pytest.mark.parametrize("delays", [Delays(0, 0, 0, 0, 0), None], ids=["cluster", "machine"])
 def test_problems_outlast_their_nodes_and_a_restart(cause: str, delays: Delays | None) -> None:

@@ -2,15 +2,11 @@
 
 from __future__ import annotations
 
-import pytest
-
 from agentworld_core.membership.directory import is_quorum
 from tests.simulation.control.defaults import DEFAULTS
 from tests.simulation.control.test_sequences import check, on_both, scale
 from tests.simulation.control.user import WORLD, User
 from tests.unit.operator.slow_nodes import Delays
-
-pytestmark = pytest.mark.slow
 
 _DAY_MS = 86_400_000
 

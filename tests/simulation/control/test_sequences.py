@@ -14,8 +14,6 @@ from tests.simulation.control.runner import Script, play
 from tests.simulation.control.user import NAME, WORLD, User
 from tests.unit.operator.slow_nodes import Delays
 
-pytestmark = pytest.mark.slow
-
 SLOW_BLOCKS = Delays(block=3)
 on_both = pytest.mark.parametrize("delays", [SLOW_BLOCKS, None], ids=["operator", "supervisor"])
 VALIDATOR, KEY = ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")

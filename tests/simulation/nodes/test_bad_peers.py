@@ -105,7 +105,6 @@ def measure_resync(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> 
     return DiskLossWorld.took
 
 
-@pytest.mark.slow
 def test_stalling_slow_and_lying_peers_delay_a_resync_by_less_than_a_request_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

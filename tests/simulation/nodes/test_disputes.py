@@ -9,8 +9,6 @@ from tests.simulation.nodes.bugs import DISPUTE_BUGS, SIMULATOR, Bug
 from tests.simulation.nodes.disputes import DISPUTES, with_dispute
 from tests.simulation.nodes.runner import run_seed
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("seed", few_of(range(12), 1, 1))
 @pytest.mark.parametrize("kind", DISPUTES)

@@ -59,7 +59,6 @@ async def is_stored_elsewhere(_first: int, _last: int) -> bool:
     return True
 
 
-@pytest.mark.slow
 def test_gateway_resyncs_from_a_snapshot_despite_power_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(runner, "World", PruningWorld)
     monkeypatch.setattr(PruningWorld, "cuts", (1000, 1, 2, 4, 7), raising=False)

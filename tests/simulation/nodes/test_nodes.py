@@ -93,7 +93,6 @@ def test_every_fault_and_rare_state_is_reached() -> None:
     pytest.fail(f"never reached: {[name for name in REACHED if name not in reached]}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of((5, 3, 8), some=1))
 def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
     code = f"from tests.simulation.nodes.runner import run_seed; print(run_seed({seed}).digest)"
@@ -102,7 +101,6 @@ def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
     assert len(digests.pop().split()) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bug", few_of(BUGS, 1, 1), ids=lambda bug: bug.slug)
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)

@@ -22,8 +22,6 @@ from tests.simulation.nodes.network import NetworkConditions
 from tests.simulation.nodes.runner import run_seed
 from tests.unit.node.material import WORLD, peer_id, signer
 
-pytestmark = pytest.mark.slow
-
 
 async def register(world, name="ada"):
     agent = Agent(signer(name), world_id=WORLD, actor_id=name, clock=lambda: unix_ms() * 1_000_000)

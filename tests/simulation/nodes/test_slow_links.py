@@ -9,8 +9,6 @@ from tests.simulation.nodes.bugs import SLOW_LINK_BUGS, Bug, simulate
 from tests.simulation.nodes.runner import run_seed
 from tests.simulation.nodes.slow_links import with_load
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("seed", few_of(range(8), 1, 1))
 @pytest.mark.parametrize(

@@ -64,6 +64,7 @@ def test_a_malformed_action_raises_even_after_valid_ones(create_world, kind, pay
         copy.copy(world).agent("ada").act(kind, **payload)
 
 
+@pytest.mark.quick
 def test_a_refusal_stays_a_result(create_world):
     world = create_world()
     ada = world.agent("ada")

@@ -11,8 +11,6 @@ from agentworld.world import RuleFailed, World
 from tests.unit.agentworld.pausing import pause
 from tests.unit.agentworld.scripts import create_script_fixture, import_script
 
-pytestmark = pytest.mark.slow
-
 RULES = """
 from agentworld import on, on_event, start
 

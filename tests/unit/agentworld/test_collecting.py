@@ -6,6 +6,8 @@ from agentworld.experiments import DataCollector
 from agentworld.world import BEGINNING_MS, World
 from tests.unit.agentworld.test_experiments import MODES, TOWN
 
+pytestmark = pytest.mark.quick
+
 
 def people(world):
     return world.rows("town", "people")

@@ -24,7 +24,7 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.ledger.block import execute
 from agentworld_core.ledger.solo import solo_header
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")]
+pytestmark = pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")
 
 COMPAT = Path(__file__).parents[2] / "compat"
 SHOP = """from agentworld import chance, emit, every_beat, migration, on, refuse, rows, start

@@ -15,8 +15,6 @@ from agentworld_sandbox import scripts
 from tests.effort import few_of
 from tests.unit.sandbox.random_expressions import ALL_KINDS, random_expression
 
-pytestmark = pytest.mark.slow
-
 HEAD = """\
 import bisect, copy, functools, heapq, itertools, json, math, statistics
 from collections import Counter, OrderedDict, deque, namedtuple

@@ -14,8 +14,6 @@ from agentworld_core.world.modules.manifest import parse_manifest
 from agentworld_sandbox import scripts
 from agentworld_sandbox.scripts import build_script
 
-pytestmark = pytest.mark.slow
-
 RULE = """
 from agentworld import on
 {imports}

@@ -26,7 +26,6 @@ def greet(state, action):
 """
 
 
-@pytest.mark.slow
 def test_a_correct_action_is_not_refused_because_the_beat_used_up_the_fuel(tmp_path: Path) -> None:
     for name, source in (("clock", CLOCK), ("town", TOWN)):
         (tmp_path / f"{name}.py").write_text(source)

@@ -59,7 +59,6 @@ def trade(seed, native, price):
         yield {"root": world.state_root}
 
 
-@pytest.mark.slow
 def test_executor_gives_the_same_rows_and_errors_and_is_not_shut_down(executor):
     choices = {"native": [True, False], "price": [5, 6]}
     with pytest.raises(ActionNotTaken, match="price must be") as error:
@@ -81,7 +80,6 @@ def gamble(seed, mode, baseline=None):
     return {"people": world.rows("wealth", "people")}
 
 
-@pytest.mark.slow
 def test_fast_runs_in_workers_give_the_rows_of_the_kernel(executor):
     def people(model, mode, **options):
         return [row["people"] for row in batch_run(model, {"mode": mode}, iterations=3, **options)]
@@ -91,7 +89,6 @@ def test_fast_runs_in_workers_give_the_rows_of_the_kernel(executor):
     assert people(fast_fork, "fast", executor=executor) == people(real_fork, "kernel")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("place", ["notebook", "script"])
 def test_error_explains_the_fix_when_worker_processes_cannot_import_the_model(tmp_path, place, text_snapshot):
     program = """

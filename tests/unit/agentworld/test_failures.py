@@ -80,7 +80,7 @@ def place_of(text):
 pond = create_script_fixture("pond.py", POND)
 
 
-@pytest.mark.parametrize("native", [True, pytest.param(False, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("native", [True, False])
 def test_failed_beat_warns_with_its_rule_and_line_and_the_world_continues(pond, native):
     world = World([pond], native=native, strict=False)
     with pytest.warns(RuleFailedWarning, match="module pond failed at a beat") as caught:
@@ -109,7 +109,6 @@ def test_a_strict_world_stops_at_the_first_failure(pond):
     assert (failure.module_id, failure.code, failure.trigger, failure.height) == ("pond", "trap", "step.beat", 2)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("kind", "trigger", "rule"),
     [
@@ -162,7 +161,6 @@ async def test_an_internal_error_reaches_connected_agents_instead_of_blocking_th
             await ada.register()
 
 
-@pytest.mark.slow
 def test_forks_copies_and_worlds_from_a_source_can_be_strict(pond, tmp_path):
     lenient, strict = World([pond], strict=False), World([pond])
     lenient.step([])
@@ -186,7 +184,7 @@ def season(path, seed, *, strict=False, reads="n"):
     "executor",
     [
         partial(ThreadPoolExecutor, 2),
-        pytest.param(partial(ProcessPoolExecutor, 1, multiprocessing.get_context("spawn")), marks=pytest.mark.slow),
+        partial(ProcessPoolExecutor, 1, multiprocessing.get_context("spawn")),
     ],
 )
 def test_batch_run_reports_failures_in_the_calling_process(pond, executor):
@@ -204,7 +202,6 @@ def test_error_of_a_run_mentions_an_earlier_rule_failure(pond):
     assert "module pond failed at a beat" in error.value.__notes__[1]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("strict", [False, True])
 async def test_a_failure_behind_an_mcp_server_reaches_the_program(pond, strict):
     """The model sees the error only as a tool result and would just continue, so the program must be notified too."""

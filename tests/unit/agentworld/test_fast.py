@@ -15,6 +15,9 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable, 
 from agentworld_core.world.modules.randomness import MAX_COUNTERS
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 SHOP = """
 from agentworld import chance, emit, every_beat, on, refuse, remove, rows, start, view
 

@@ -234,7 +234,6 @@ def write_cases(directory, cases):
     return directory / "case.py"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", ["shortcut", "kernel", "iterator"])
 def test_changes_of_global_objects_give_the_same_results_as_in_the_kernel(tmp_path, monkeypatch, path):
     # An iterator makes the whole script run again for each call, which would hide a fault in the other cases.
@@ -254,7 +253,6 @@ def test_changes_of_global_objects_give_the_same_results_as_in_the_kernel(tmp_pa
     assert [script.is_resident for script in world._chain.state.sandbox.scripts.values()] == [path != "iterator"]
 
 
-@pytest.mark.slow
 def test_a_pure_function_runs_once_for_all_calls(tmp_path, capsys):
     functions = [
         "T$ = [[1]]\n@functools.cache\ndef f$(k):\n print($)\n return [k + x[0] for x in T$]",
@@ -269,7 +267,6 @@ def test_a_pure_function_runs_once_for_all_calls(tmp_path, capsys):
     assert capsys.readouterr().out.split() == [*"012345"]
 
 
-@pytest.mark.slow
 def test_a_large_table_is_named_if_each_call_must_restore_it(tmp_path, caplog):
     uses = ["a$[n]", "bisect.bisect(a$, n)", "(lambda items: items[n])(a$)"]
     World(write_cases(tmp_path, [f"import bisect\na$ = [1] * 6000\n--\nreturn {use}" for use in uses]), fast=True)
@@ -277,7 +274,6 @@ def test_a_large_table_is_named_if_each_call_must_restore_it(tmp_path, caplog):
     assert message.startswith("case.py: a2 slows down this fast world")
 
 
-@pytest.mark.slow
 def test_an_expression_that_is_too_deep_for_the_checks_still_runs(tmp_path):
     total = "+".join(["k"] * 350)
     case = f"a = {{}}\ndef f(k):\n if k not in a and {total}:\n  a[k] = k\n return a[k]\n--\nreturn f(n)"

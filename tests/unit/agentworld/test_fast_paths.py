@@ -7,6 +7,9 @@ from agentworld.world import RuleFailed, World
 from agentworld_client.errors import ActionNotTaken
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 FARM = """
 from agentworld import agent, agents, chance, emit, every_beat, on, refuse, remove, rows, start
 

@@ -73,7 +73,6 @@ def stir_rows(path, **mode):
     return results, world.rows("x", "left"), world.rows("x", "right")
 
 
-@pytest.mark.slow
 def test_rows_are_the_same_as_in_the_kernel(save_script):
     path = save_script("x.py", RULES)
     expected = stir_rows(path)
@@ -111,6 +110,7 @@ def stir(state, action):
 """
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")
 def test_a_row_that_stays_decoded_between_calls_is_the_stored_one(tmp_path):
     (path := tmp_path / "x.py").write_text(FLAT_RULES, encoding="utf-8")
@@ -126,7 +126,6 @@ def test_a_row_that_stays_decoded_between_calls_is_the_stored_one(tmp_path):
     assert run(fast=True) == expected
 
 
-@pytest.mark.slow
 def test_a_table_does_not_keep_long_texts_that_were_looked_up(tmp_path):
     (tmp_path / "x.py").write_text(
         "from agentworld import *\nwords = rows('words')\n@every_beat()\ndef step(state):\n"
@@ -221,7 +220,6 @@ def put_subclasses(path):
     return outcomes, world.events()
 
 
-@pytest.mark.slow
 def test_a_rule_stores_subclasses_of_floats_and_sends_those_of_dicts_but_of_no_other_type(tmp_path, monkeypatch):
     (path := tmp_path / "x.py").write_text(SUBCLASSES)
     outcomes, events = put_subclasses(path)
@@ -231,7 +229,6 @@ def test_a_rule_stores_subclasses_of_floats_and_sends_those_of_dicts_but_of_no_o
     assert put_subclasses(path) == (outcomes, events)
 
 
-@pytest.mark.slow
 def test_a_row_that_fails_in_the_middle_of_its_encoding_leaves_nothing_in_the_next_one(tmp_path):
     (path := tmp_path / "x.py").write_text(
         "from agentworld import on, rows\ntable = rows('table')\n"

@@ -14,6 +14,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.world.tree import Tree
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 MARKET = """
 from typing import Literal
 

@@ -25,8 +25,6 @@ from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.client.mcp.tool_subset import assert_portable
 from tests.unit.core.world.modules.governed import GovernedWorld
 
-pytestmark = pytest.mark.slow
-
 RULES = """
 from typing import Literal
 from agentworld import emit, on, rows, start, view

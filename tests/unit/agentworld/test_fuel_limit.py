@@ -11,8 +11,6 @@ from agentworld_cli.app import app
 from agentworld_client.errors import ActionNotTaken, VerificationFailed
 from tests.unit.agentworld.scripts import create_script_fixture, import_script
 
-pytestmark = pytest.mark.slow
-
 CROWD = """from agentworld import chance, emit, every_beat, on, rows
 
 people = rows("people")

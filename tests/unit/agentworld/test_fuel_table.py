@@ -9,8 +9,6 @@ import pytest
 from agentworld.testing import call
 from agentworld_core.world.modules.fuel import DEFAULT_FUEL_LIMIT
 
-pytestmark = pytest.mark.slow
-
 PAGE = Path(__file__).parents[3] / "docs/reference/modules.md"
 RULES = """
 import bisect, heapq, statistics

@@ -11,7 +11,7 @@ from agentworld.world import World
 from agentworld_client.mcp.server import serving
 from tests.unit.agentworld.pausing import pause
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 EXAMPLES = Path(__file__).parents[3] / "examples"
 FISHERS = ["ada", "bob", "cy", "di", "eve"]

@@ -49,7 +49,6 @@ def run(code):
     return names
 
 
-@pytest.mark.slow
 def test_network_example_prints_the_documented_output(capsys):
     rules, script = code_blocks("Start from data", "python", page=EXPERIMENTS)
     Path("virus.py").write_text(rules)
@@ -57,7 +56,6 @@ def test_network_example_prints_the_documented_output(capsys):
     assert capsys.readouterr().out == documented_output("Start from data")
 
 
-@pytest.mark.slow
 def test_collector_example_prints_the_documented_tables(capsys):
     shutil.copy(ROOT / "examples/boltzmann/wealth.py", ".")
     run(example("Collect tables at each step"))
@@ -65,7 +63,6 @@ def test_collector_example_prints_the_documented_tables(capsys):
     assert printed == documented_output("Collect tables at each step").splitlines()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("heading", "page"),
     [
@@ -81,13 +78,11 @@ def test_an_example_prints_the_documented_output(capsys, heading, page):
     assert capsys.readouterr().out == documented_output(heading, page)
 
 
-@pytest.mark.slow
 def test_watched_run_example_writes_an_archive():
     run(example("Visualize a run").replace("range(100)", "range(10)"))["page"].close()
     assert Path("run.tar").exists()
 
 
-@pytest.mark.slow
 def test_experiment_example_returns_the_documented_results():
     season = run(example("Run a parameter sweep"))["season"]
     for seed in (0, 1):
@@ -95,14 +90,12 @@ def test_experiment_example_returns_the_documented_results():
         assert str(row) in documented_output("Run a parameter sweep")
 
 
-@pytest.mark.slow
 def test_fast_example_prints_the_output_of_the_signed_run_and_writes_an_archive(capsys):
     run(example("Run faster"))
     assert capsys.readouterr().out == documented_output("Run faster") == documented_output("Run a simulation")
     assert Path("pond.tar").exists()
 
 
-@pytest.mark.slow
 async def test_examples_that_load_the_town_run(town, capsys):
     """An archive stands in for the running town, and threads stand in for Dask."""
     sweep = example("Compare agent policies", FORKS)

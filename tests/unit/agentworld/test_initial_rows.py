@@ -18,8 +18,6 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.ledger import fork_state
 from tests.unit.agentworld.scripts import create_script_fixture
 
-pytestmark = pytest.mark.slow
-
 VIRUS = """from agentworld import every_beat, on, rows
 
 nodes = rows("nodes")

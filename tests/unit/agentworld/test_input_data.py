@@ -20,6 +20,9 @@ from agentworld.world import World
 from agentworld_core.codec import decode_value
 from agentworld_core.errors import InvalidField, MalformedEncoding
 
+pytestmark = pytest.mark.quick
+
+
 LARGE = 2**53 + 1
 Name = enum.Enum("Name", {"ADA": "ada"}, type=str)
 

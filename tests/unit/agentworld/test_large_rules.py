@@ -9,8 +9,6 @@ from agentworld.world import PROTOCOL_VERSION, World
 from agentworld_cli.app import app
 from agentworld_core.errors import InvalidField
 
-pytestmark = pytest.mark.slow
-
 RULE = '@on("{0}.go")\ndef go(state, action):\n    return len(TEXT)\n'
 MANY_KINDS = 'for number in range(300):\n    on(f"long.a{number}")(go)\n'
 

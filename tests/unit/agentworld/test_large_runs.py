@@ -13,8 +13,6 @@ from agentworld_cli.app import app
 from tests.unit.agentworld import large_models
 from tests.unit.agentworld.large_models import Model
 
-pytestmark = pytest.mark.slow
-
 TABLE_USER = """from agentworld import chance, every_beat, rows
 
 @every_beat()

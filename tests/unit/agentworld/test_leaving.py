@@ -17,6 +17,9 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_core.world.agent_keys import rekey_payload
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 TOWN = """
 from agentworld import agent, agents, every_beat, near, on, on_event, refuse, remove, rows
 

@@ -98,6 +98,7 @@ ALL_CASES = CASES | MORE_CASES
 WITH_IMPORTS = [name for name, case in ALL_CASES.items() if "shared" in case or "imported" in case]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("name", "layout"), [*product(ALL_CASES, ["relative"]), *product(["list", *WITH_IMPORTS], ["flat", "absolute"])]
 )

@@ -14,8 +14,6 @@ from agentworld_sandbox.scripts import build_script
 from agentworld_supervisor.module_files import ModuleFile
 from tests.unit.agentworld.scripts import import_script
 
-pytestmark = pytest.mark.slow
-
 OLD = """\
 from agentworld import on, rows, start
 

@@ -21,8 +21,6 @@ from agentworld.studies.runner import assign_models
 from agentworld_core.errors import InvalidField
 from tests.model_api import api_error, completion, is_probe, serve_model_api
 
-pytestmark = pytest.mark.slow  # importing openai takes a second
-
 REQUEST = {"messages": [{"role": "user", "content": "Fish?"}], "temperature": 0.5, "max_tokens": 9}
 KEY = "k3y-7ch"
 

@@ -5,7 +5,6 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.slow
 Image = pytest.importorskip("PIL.Image", reason="the pictures need matplotlib: pip install matplotlib")
 
 EXAMPLES = Path(__file__).parents[3] / "examples"

@@ -8,6 +8,9 @@ from agentworld.studies.responses import read_response
 from agentworld_client.mcp.notes import build_note
 from tests.model_api import completion
 
+pytestmark = pytest.mark.quick
+
+
 CALL = '{"call": {"tool": "fish", "arguments": {"tons": 3}}}'
 FISH = ("fish", {"tons": 3})
 
@@ -44,6 +47,7 @@ def test_calls_are_found_in_every_usual_form(response, calls):
     assert (reply.failure, list(reply.calls)) == (None, calls)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("response", "failure"),
     [

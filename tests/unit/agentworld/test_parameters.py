@@ -60,7 +60,6 @@ def invoke(*words):
     return CliRunner().invoke(app, [str(word) for word in words])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("native", [False, True])
 def test_parameters_reach_derived_values_forks_and_replays_without_moving_a_line(shop, layout, native):
     world = World([shop], native=native, strict=False, FEE=20, MOST=7, GOODS=("salt",))
@@ -79,7 +78,6 @@ def test_parameters_reach_derived_values_forks_and_replays_without_moving_a_line
         world.agent("ada").act("shop.fail")
 
 
-@pytest.mark.slow
 @SCRIPT_OR_PACKAGE
 def test_parameter_is_set_in_every_script_that_defines_it(shop):
     other = shop.with_name("inn.py")
@@ -98,7 +96,6 @@ def test_call_sets_parameters_for_one_call_only(shop, layout):
         call(rule, {}, {"count": 1}, FEES=20)
 
 
-@pytest.mark.slow
 def test_call_uses_its_parameters_in_the_sandbox_comparison(layout):
     layout.rules.write_text(RULES.replace("1 // (FEE - 20)", "sum(1 for _ in range(MOST))"), encoding="utf-8")
     with pytest.raises(AssertionError, match=r"^fail\(\) .*out_of_fuel"):
@@ -171,7 +168,6 @@ def test_setting_the_default_value_leaves_the_source_unchanged(layout):
     assert layout.with_parameters(b"MOST = 1_000\n", {"MOST": 1000}) == b"MOST = 1_000\n"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_edited", [False, True])
 @SCRIPT_OR_PACKAGE
 def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(shop, layout, is_edited):
@@ -186,7 +182,6 @@ def test_compare_reports_differing_parameters_and_whether_the_code_differs_too(s
     assert ("only" in said.partition("shop: FEE")[0].split()[-3:]) is not is_edited
 
 
-@pytest.mark.slow
 @SCRIPT_OR_PACKAGE
 def test_cli_builds_the_same_module_as_the_python_api(shop):
     settings = ["--set", "FEE=20", "--set", "MOST=7", "--set", 'GOODS=["salt"]']
@@ -198,7 +193,6 @@ def test_cli_builds_the_same_module_as_the_python_api(shop):
     assert (shop.parent / "dear/origin/shop.wasm").read_bytes() == shop.with_suffix(".wasm").read_bytes()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_file", [False, True])
 @SCRIPT_OR_PACKAGE
 def test_a_fork_of_the_cli_keeps_the_parameters_that_it_does_not_set(shop, has_file):

@@ -13,7 +13,7 @@ from agentworld_core.errors import InvalidField
 from agentworld_supervisor.module_build import build_source
 from tests.unit.agentworld.test_parameters import invoke
 
-pytestmark = [pytest.mark.slow, pytest.mark.parametrize("layout", ["flat", "package"], indirect=True)]
+pytestmark = pytest.mark.parametrize("layout", ["flat", "package"], indirect=True)
 
 TRADING = """from typing import Annotated
 from agentworld import on

@@ -38,6 +38,7 @@ def test_environment_passes_the_pettingzoo_conformance_tests():
     parallel_seed_test(Counting, num_cycles=3)
 
 
+@pytest.mark.quick
 def test_one_step_is_one_block():
     env = Counting()
     env.reset(seed=1)
@@ -126,14 +127,12 @@ def cards(save_script):
     return partial(Cards, save_script("cards.py", CARDS))
 
 
-@pytest.mark.slow
 @BOTH_MODES
 def test_environment_with_a_view_passes_the_conformance_tests(cards, fast):
     parallel_api_test(cards(fast=fast, strict=True), num_cycles=20)
     parallel_seed_test(partial(cards, fast=fast, strict=True), num_cycles=5)
 
 
-@pytest.mark.slow
 def test_both_modes_and_their_copies_play_the_same_episode(cards):
     real, fast = cards(), cards(fast=True)
     assert real.reset(seed=3) == fast.reset(seed=3)
@@ -145,7 +144,6 @@ def test_both_modes_and_their_copies_play_the_same_episode(cards):
     fast.world.verify()
 
 
-@pytest.mark.slow
 @BOTH_MODES
 def test_infos_reveal_nothing_about_the_other_agent(cards, fast):
     """Ada's card determines the number of her events, and the error of Bob's failing action quotes it."""
@@ -162,7 +160,6 @@ def test_infos_reveal_nothing_about_the_other_agent(cards, fast):
     assert env.step({"ada": DRAW, "bob": FOLD})[4]["bob"]["receipt"].message == "cards refuses it: nobody folds"
 
 
-@pytest.mark.slow
 def test_fuel_limit_reaches_the_world(cards):
     default, limited = cards(strict=True), cards(strict=True, fuel_limit=1_000_000)
     for env in (default, limited):
@@ -219,7 +216,6 @@ class Race(WorldEnv):
 race = create_script_fixture("race.py", RACE)
 
 
-@pytest.mark.slow
 def test_no_agent_acts_first_more_often_than_the_others(race):
     def winners(env, seed):
         return [win["agent"] for win in env.play(seed, steps=90)]
@@ -231,7 +227,6 @@ def test_no_agent_acts_first_more_often_than_the_others(race):
     assert first == winners(Race([race], RUNNERS[::-1]), 1)
 
 
-@pytest.mark.slow
 def test_environments_without_a_seed_play_different_episodes_and_a_generator_is_no_seed(race):
     env = Race([race])
     with pytest.raises(InvalidField, match="draw one"):
@@ -241,7 +236,6 @@ def test_environments_without_a_seed_play_different_episodes_and_a_generator_is_
     assert copy.copy(env).play() != copy.copy(env).play()
 
 
-@pytest.mark.slow
 def test_every_episode_has_the_parameters_and_the_rules_that_the_environment_was_created_with(tmp_path):
     (race := tmp_path / "race.py").write_text(RACE)
     env = Race(str(race), PRIZE=5)

@@ -120,14 +120,12 @@ def run(tmp_path_factory, save_script):
     return run_program
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("name", PROGRAMS)
 def test_each_program_works_without_a_mistake(name, run):
     assert run(PROGRAMS[name], POND)
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: f"{mistake.program}-{mistake.new or mistake.old}")
 def test_a_mistake_in_the_manual_ends_in_an_error_or_in_the_intended_result(mistake, run):
@@ -167,7 +165,6 @@ def malformed_payloads(schema):
         yield {**valid, name: [value] if isinstance(value, str) else str(value)}, name
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", EXAMPLES, ids=lambda path: path.name)
 def test_each_malformed_action_of_an_example_raises(script):
     for world in (World(script), World(script, fast=True)):
@@ -183,7 +180,6 @@ def test_each_malformed_action_of_an_example_raises(script):
         assert world.height == height
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("script", EXAMPLES, ids=lambda path: path.name)
 def test_each_parameter_of_an_example_is_accepted_but_not_when_misspelled(script):
     values = literal_values(script, script.read_bytes())

@@ -9,8 +9,6 @@ from agentworld_core.errors import NotFound, Unauthorized
 from agentworld_core.signing import Ed25519Signer
 from tests.sealed_bids import write_sealed_bids
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture(params=[False, True], ids=["kernel", "fast"])
 def world(tmp_path, request):

@@ -12,8 +12,6 @@ from agentworld.world import World
 from agentworld_core.errors import InvalidField
 from tests.unit.agentworld.scripts import create_script_fixture
 
-pytestmark = pytest.mark.slow
-
 BANK = """
 from agentworld import chance, every_beat, on, rows, start, view
 

@@ -139,7 +139,6 @@ def world(save):
     return World(save("open", OPEN))
 
 
-@pytest.mark.slow
 def test_an_agent_sees_its_own_secrets_and_the_public_tables(vault):
     vault.agent("dealer").act("vault.deal", player="ada", card="ace")
     vault.agent("dealer").act("vault.deal", player="bob", card="king")
@@ -165,7 +164,6 @@ def test_an_agent_named_like_the_key_of_a_private_row_does_not_get_the_row(vault
     assert "king" not in json.dumps(player_state(vault).view("vase-ada"))
 
 
-@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize("is_first", [True, False], ids=["registered before the row", "registered after it"])
 def test_without_a_view_no_agent_sees_the_private_row_with_its_name(save, mode, is_first):
@@ -182,7 +180,6 @@ def test_without_a_view_no_agent_sees_the_private_row_with_its_name(save, mode, 
             assert game.view(guest.id)["rows"] == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("key", ["wolf", "wolf' and continues at each beat\n" + "\t" * 50])
 def test_a_player_is_not_told_which_row_a_migration_has_reached(save, key):
     world = World(save("pack", PACK))
@@ -205,7 +202,6 @@ def rank(state, action):
 """
 
 
-@pytest.mark.slow
 @MODES
 def test_a_refusal_names_a_missing_field_only_if_the_name_is_not_from_the_state(save, mode):
     world = World(save("pack", PACK + RANKING), strict=False, **mode)
@@ -275,7 +271,6 @@ def test_a_script_with_secrets_cannot_publish_an_event_by_a_mistake_in_to(vault)
             vault.agent("ada").act("vault.tell", to=recipients)
 
 
-@pytest.mark.slow
 def test_a_private_table_with_an_empty_name_is_private(save):
     world = World(save("pack", PACK.replace('rows("wolves"', 'rows(""')))
     for agent in world.agents(["ada", "bob"]):
@@ -284,7 +279,6 @@ def test_a_private_table_with_an_empty_name_is_private(save):
         player_state(world).rows("bob", "pack.")
 
 
-@pytest.mark.slow
 def test_a_view_hides_the_state_even_if_the_description_is_unreadable(save):
     too_deep = f'@on("vault.nest")\ndef nest(state, action, items: {"list[" * 13}int{"]" * 13}):\n    pass\n'
     world = World(save("vault", VAULT + too_deep))
@@ -337,7 +331,6 @@ def test_a_stored_event_is_private_only_with_a_list_that_is_no_position():
     assert audience_of("a payload that is not a map") is None
 
 
-@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize(
     "call",
@@ -356,7 +349,6 @@ def test_a_script_without_other_secrets_cannot_publish_an_event_by_a_mistake_in_
             ada.act("open.tell", n=number)
 
 
-@pytest.mark.slow
 @MODES
 def test_a_recorded_build_that_does_not_check_recipients_keeps_its_results(save_script, monkeypatch, mode):
     path = save_script("open.py", "from agentworld import emit, on, start\n" + OPEN)
@@ -382,7 +374,6 @@ def confirm(name):
     return f'@migration("{name}")\ndef confirm_{len(name)}(state):\n    pass\n'
 
 
-@pytest.mark.slow
 @MODES
 @pytest.mark.parametrize(
     ("source", "problem", "name"),
@@ -401,7 +392,6 @@ def test_a_fork_publishes_secrets_only_with_a_migration_that_says_so(save, mode,
     world.fork("open", [save("pack", source + confirm(name))])
 
 
-@pytest.mark.slow
 @MODES
 def test_a_parameter_of_a_fork_cannot_publish_a_table(save, mode):
     world = World(save("pack", "SEALED = True\n" + PACK.replace("True", "SEALED")), **mode)
@@ -409,7 +399,6 @@ def test_a_parameter_of_a_fork_cannot_publish_a_table(save, mode):
         world.fork("open", SEALED=False)
 
 
-@pytest.mark.slow
 def test_an_empty_table_can_be_dropped_and_a_confirmation_counts_once(save):
     used = confirm("publish wolves")
     world = World(save("pack", PACK + used))
@@ -419,7 +408,6 @@ def test_an_empty_table_can_be_dropped_and_a_confirmation_counts_once(save):
     world.fork("open", [save("pack", PUBLIC_PACK + used + confirm("publish wolves 2"))])
 
 
-@pytest.mark.slow
 def test_the_fork_command_does_not_publish_a_table(save, tmp_path):
     World(save("pack", PACK)).export(tmp_path / "pack.tar")
     files = ["--source", tmp_path / "pack.tar", "--module", save("pack", PUBLIC_PACK)]
@@ -491,7 +479,6 @@ def test_no_built_in_event_about_another_agent_is_visible():
     assert visible_events({"events": events}, "ada") == []
 
 
-@pytest.mark.slow
 def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     auction = GUIDE.partition("## Commit and reveal")[0]  # test_rule_guides.py runs the rest
@@ -516,7 +503,6 @@ def test_the_guide_runs_and_an_archive_gives_the_documented_view(tmp_path, monke
     assert asyncio.run(names["play"](world.connect)) == {"bids": 3, "my_bid": None, "winner": "ada"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("call", "parts"),
     [
@@ -532,7 +518,6 @@ def test_every_event_that_may_have_recipients_counts_as_a_secret(call, parts):
     assert hidden_parts(described_by([(parse_manifest(manifest), code)])["modules"]["cards"]) == parts
 
 
-@pytest.mark.slow
 def test_a_long_list_of_plain_items_is_checked_within_the_fuel(save):
     rules = save("sums", '@on("sums.add")\ndef add(state, action, ys: list[int]):\n    pass\n')
     ada = World(rules, strict=False, fuel_limit=10_000_000).agent("ada")

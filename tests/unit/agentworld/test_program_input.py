@@ -25,7 +25,6 @@ def world(request, save_script):
     return template.fork("run")
 
 
-@pytest.mark.slow
 def test_a_payload_may_hold_numpy_values_but_no_nan(world):
     value = {np.str_("who"): np.str_("bob"), "doses": np.arange(2), "nested": (np.int64(3), np.True_)}
     receipt = world.agent("ada").act("clinic.dose", value=value)
@@ -45,7 +44,6 @@ def test_a_step_reports_a_mistyped_kind_of_action(world):
     assert strict.height == 0
 
 
-@pytest.mark.slow
 def test_a_step_takes_a_single_action_and_explains_other_values(world):
     ada = world.agent("ada")
     assert [receipt.ok for receipt in world.step(ada.action("clinic.dose"))] == [True]
@@ -67,7 +65,6 @@ def test_an_agent_is_named_by_its_id_or_its_handle(world):
         world.agents(range(3))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mode", [{}, {"fast": True}, {"native": True}], ids=str)
 @pytest.mark.parametrize(
     "head", ["from settings import dose_of", "def dose_of():\n import settings\n return settings.dose_of()"]
@@ -111,7 +108,6 @@ def test_importing_an_unknown_name_suggests_the_right_one_in_rules(tmp_path, nam
             World(tmp_path / "clinic.py", fast=True)
 
 
-@pytest.mark.slow
 def test_rules_may_try_to_import_a_name_that_this_release_lacks(tmp_path):
     (tmp_path / "clinic.py").write_text("try:\n from agentworld import zipf\nexcept ImportError:\n pass" + RULES)
     assert World(tmp_path / "clinic.py", fast=True).agent("ada").act("clinic.dose").ok

@@ -32,7 +32,6 @@ def run_sweep(tmp_path, *, processes, progress, stderr):
     return ended.stderr
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("processes", "progress"), [(2, True), (1, False)])
 def test_a_terminal_shows_the_bars_that_the_main_process_asks_for(tmp_path, processes, progress):
     controller, terminal = pty.openpty()
@@ -48,7 +47,6 @@ def test_a_terminal_shows_the_bars_that_the_main_process_asks_for(tmp_path, proc
     assert (b"beats: 100%" in shown) == (processes == 1)
 
 
-@pytest.mark.slow
 def test_a_log_file_gets_no_bar(tmp_path):
     assert run_sweep(tmp_path, processes=1, progress=True, stderr=subprocess.PIPE) == ""
 

@@ -12,8 +12,6 @@ from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
 from tests.readme import ROOT
 
-pytestmark = pytest.mark.slow
-
 # The examples cannot be imported by name, because libp2p installs a package named "examples".
 boltzmann = SimpleNamespace(**runpy.run_path(str(ROOT / "examples/boltzmann/run.py")))
 tournament = SimpleNamespace(**runpy.run_path(str(ROOT / "examples/tournament/play.py")))

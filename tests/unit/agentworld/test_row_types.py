@@ -15,6 +15,9 @@ from agentworld.world import World
 from agentworld_core.errors import InvalidField
 from agentworld_core.messages import manifest_of
 
+pytestmark = pytest.mark.quick
+
+
 MODEL = """from typing import Annotated, Literal, NotRequired, TypedDict
 
 Side = Literal["buyer", "seller"]

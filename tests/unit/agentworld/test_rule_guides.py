@@ -11,8 +11,6 @@ import agentworld
 from agentworld.world import World
 from agentworld_client.errors import ActionNotTaken
 
-pytestmark = pytest.mark.slow
-
 DOCS = Path(__file__).parents[3] / "docs"
 QUICK_START = (DOCS / "getting-started/local-quickstart.md").read_text(encoding="utf-8")
 WRITING = (DOCS / "guides/writing-rules.md").read_text(encoding="utf-8")

@@ -5,7 +5,7 @@ import pytest
 from agentworld.world import World
 from tests.unit.agentworld.scripts import create_script_fixture
 
-pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")]
+pytestmark = pytest.mark.filterwarnings("ignore::agentworld.world.RuleFailedWarning")
 
 SKY = """\
 from agentworld import chance, emit, every_beat, on, on_event, refuse, remove, rows, start

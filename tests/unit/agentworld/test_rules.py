@@ -53,7 +53,6 @@ def a_day_at_the_lake(rules, **options):
     return world
 
 
-@pytest.mark.slow
 def test_initial_module_state_is_readable_before_the_first_call(rules, save_script):
     world = World([rules])
     assert world.module_state("lake") == {"stock": 1_000, "caught": {}}
@@ -62,7 +61,6 @@ def test_initial_module_state_is_readable_before_the_first_call(rules, save_scri
     assert World().fork("later", [later]).module_state("lake")["stock"] == 50
 
 
-@pytest.mark.quick
 def test_rules_handle_actions_and_beats_alike_in_the_sandbox_and_the_host_interpreter(rules, tmp_path):
     world, native = a_day_at_the_lake(rules), a_day_at_the_lake(rules, native=True)
     assert [event.data["beat"] for event in world.events("step.beat")] == [1, 2, 3, 4]
@@ -162,7 +160,6 @@ EXPECTED_ERRORS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
 def test_unserializable_value_is_reported_with_its_path_and_rule(mistakes, native):
     ada = World([mistakes], native=native, strict=False).agent("ada")
@@ -172,7 +169,6 @@ def test_unserializable_value_is_reported_with_its_path_and_rule(mistakes, nativ
         assert refused.value.message.endswith(f'File "rules.py", {says}')
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("line", [3, 6, 9])
 def test_error_names_the_rule_whichever_line_it_starts_on(tmp_path, line):
     head = "from agentworld import on" + "\n" * (line - 2)
@@ -252,6 +248,7 @@ def different(tmp_path, monkeypatch):
     del sys.modules["differing"]
 
 
+@pytest.mark.quick
 def test_call_fails_if_the_sandbox_behaves_differently(different, text_snapshot):
     with pytest.raises(AssertionError, match=r"^count\(\) .*: state.found.names.1 is '{2, 1}'"):
         call(different.count, {})
@@ -262,6 +259,7 @@ def test_call_fails_if_the_sandbox_behaves_differently(different, text_snapshot)
         call(different.too_deep, {})
 
 
+@pytest.mark.quick
 def test_sandbox_comparison_runs_only_the_called_rule_with_the_same_inputs(different):
     assert call(different.price, {}, {"of": "bread"}).result is True
     assert call(different.other, {}).result == "other"
@@ -341,6 +339,7 @@ def test_call_rejects_values_that_a_world_would_reject(tmp_path, monkeypatch, li
         in_a_rule(tmp_path, monkeypatch, line)
 
 
+@pytest.mark.quick
 def test_monkeypatched_or_inline_rules_do_not_fail_the_sandbox_comparison(different, monkeypatch):
     monkeypatch.setitem(different.PRICES, "cake", 3)
     assert call(different.price, {}, {"of": "cake"}).result is False

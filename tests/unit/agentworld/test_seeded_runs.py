@@ -19,8 +19,6 @@ from agentworld_core.manifests.resources import parse_manifest
 from tests.unit.agentworld.scripts import create_script_fixture
 from tests.unit.core.manifests.samples import manifest
 
-pytestmark = pytest.mark.slow
-
 MANUAL = Path(__file__).parents[3] / "docs/reference/modules.md"
 DICE = '''"""Dice."""
 from agentworld import chance, choice, emit, every_beat, on, on_event, refuse, sample, shuffle

@@ -21,6 +21,9 @@ from agentworld_util.os_errors import SystemRefused
 from tests.unit.agentworld.test_parameters import invoke
 from tests.unit.agentworld.test_world import COUNTER
 
+pytestmark = pytest.mark.quick
+
+
 ROOT_LABEL = "state root"
 KEY = generate()
 

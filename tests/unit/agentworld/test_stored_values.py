@@ -15,8 +15,6 @@ from agentworld_sandbox.migration_checks import describe_changes
 from tests.effort import seeds
 from tests.stored_values import STEPS, Model, as_message, shape, to_program
 
-pytestmark = pytest.mark.slow
-
 MODES = {"signed": {}, "native": {"native": True}, "fast": {"fast": True}}
 LISTENER = f"""
 from agentworld import on_event, rows

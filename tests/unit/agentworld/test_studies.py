@@ -19,8 +19,6 @@ from agentworld.world import RuleFailed, World
 from agentworld_core.errors import AgentWorldError, InvalidField
 from tests.model_api import completion, is_probe
 
-pytestmark = pytest.mark.slow
-
 RULES = """
 from agentworld import chance, on, start
 SIDES = 1000

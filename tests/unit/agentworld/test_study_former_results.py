@@ -20,8 +20,6 @@ from tests.compat.conftest import RELEASE_5
 from tests.readme import ROOT
 from tests.unit.agentworld.test_studies import RULES, Scripted
 
-pytestmark = pytest.mark.slow
-
 
 def read_files(directory):
     return {path.name: path.read_bytes() for path in directory.iterdir() if path.is_file()}

@@ -22,6 +22,9 @@ from agentworld_client.mcp.notes import redact, redact_response
 from agentworld_core.errors import InvalidField
 from tests.model_api import completion, is_probe, serve_model_api
 
+pytestmark = pytest.mark.quick
+
+
 RULES = """
 from agentworld import emit, on
 
@@ -116,6 +119,7 @@ async def test_a_quoted_prompt_is_not_taken_for_the_cause_of_an_error():
     assert (await ask(Scripted(ApiError(422, {"detail": detail})), may_lose=True)).failure == "error"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("status", "message"),
     [

@@ -13,8 +13,6 @@ from agentworld.world import RuleFailed, World
 from agentworld_core.errors import InvalidField
 from tests.model_api import completion
 
-pytestmark = pytest.mark.slow
-
 RULES = """
 from agentworld import emit, on, refuse, start
 STRICT = False

@@ -12,6 +12,9 @@ from agentworld.studies.repeats import CHANGED, RequestNotes, Requests
 from agentworld_core.errors import InvalidField
 from tests.unit.agentworld.test_studies import RULES, Scripted
 
+pytestmark = pytest.mark.quick
+
+
 ROUNDS = 12
 KEY = "sk-" + "a" * 24
 
@@ -88,6 +91,7 @@ PASSAGES = st.lists(st.sampled_from(["a", "b" * 300, "cd " * 1500, "é\n" * 2500
 MESSAGES = st.fixed_dictionaries({"content": PASSAGES | st.sampled_from([None, [[0, 1]]]), "role": st.just("user")})
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(st.lists(st.lists(MESSAGES, min_size=1, max_size=4), max_size=4))
 def test_stored_requests_expand_to_equal_ones(prompts):

@@ -18,6 +18,9 @@ from tests.compat.conftest import RELEASE_5
 from tests.model_api import completion
 from tests.readme import ROOT, code_block, transcript
 
+pytestmark = pytest.mark.quick
+
+
 RULES = """
 from agentworld import on, start
 start({"total": 0})

@@ -11,6 +11,9 @@ import pytest
 from agentworld.experiments import batch_run
 from agentworld.world import World
 
+pytestmark = pytest.mark.quick
+
+
 POND = """
 from agentworld import chance, every_beat, start
 start({"stock": 0})
@@ -40,6 +43,7 @@ def forgetful_fork(baseline, seed):
     return measure(baseline.fork(f"run-{seed}"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_fork", [False, True])
 def test_a_forgotten_seed_stops_the_sweep_at_its_second_seed(has_fork):
     model = partial(forgetful_fork, World("pond.py", seed=1, fast=True)) if has_fork else forgetful
@@ -75,6 +79,7 @@ def test_a_constant_seed_that_gives_equal_rows_stops_the_sweep(model, runs):
     assert len(error.value.finished_rows) == runs
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "model",
     [

@@ -312,7 +312,6 @@ def test_a_project_keeps_its_results_in_another_place(project, monkeypatch, tran
     assert values(sweep()) == [2, 2]
 
 
-@pytest.mark.slow
 def test_an_archive_is_an_input():
     define("World.from_source('w.tar').module_state('lake')['n']")
     for n in (1, 2):
@@ -333,7 +332,6 @@ def create_data_directory(path, agents):
     assert CliRunner().invoke(app, ["import", f"{agents}.tar", "--node-data", path]).exit_code == 0
 
 
-@pytest.mark.slow
 def test_every_node_in_the_directory_of_a_world_is_an_input():
     define("World.from_source('w').value('agent/a1') is not None")
     for agents in (1, 20):
@@ -342,7 +340,6 @@ def test_every_node_in_the_directory_of_a_world_is_an_input():
         assert (values(rows), sweep(iterations=1)) == ([agents > 1], rows)
 
 
-@pytest.mark.slow
 def test_a_data_directory_that_changes_during_a_sweep_stops_it():
     create_data_directory("w", 1)
     define("World.from_source('w') and seed and os.utime('w/world.sqlite', (seed, seed))")
@@ -350,7 +347,6 @@ def test_a_data_directory_that_changes_during_a_sweep_stops_it():
         sweep()
 
 
-@pytest.mark.slow
 def test_the_directory_of_a_study_is_no_input():
     Path("dice.py").write_text("from agentworld import on\n@on('dice.roll')\ndef roll(state, action): pass\n")
     setup = "from agentworld.studies import Study\nfrom tests.model_api import completion\n"
@@ -359,6 +355,7 @@ def test_the_directory_of_a_study_is_no_input():
     assert sweep() == sweep()
 
 
+@pytest.mark.quick
 def test_many_files_are_forgotten_only_if_no_cache_can_hold_them(monkeypatch):
     monkeypatch.setattr("agentworld.sweeps.recording._MAX_INHERITED", 0)
     for setup, expected in (("load = read", 0), ("load = functools.cache(read)", 1)):
@@ -416,6 +413,7 @@ def test_runs_can_overwrite_a_file_through_native_code():
     assert len(sweep(iterations=3)) == 3
 
 
+@pytest.mark.quick
 @pytest.mark.filterwarnings("ignore:.*was not the same for all runs")
 def test_runs_can_share_a_shelf():
     def model(seed):
@@ -426,6 +424,7 @@ def test_runs_can_share_a_shelf():
     assert values(batch_run(model, {}, iterations=3)) == [1, 2, 3]
 
 
+@pytest.mark.quick
 def test_a_write_of_a_run_that_is_still_in_progress_does_not_stop_the_sweep(monkeypatch):
     was_read, was_written, was_checked = (threading.Event() for _ in range(3))
     admit = Versions.admit
@@ -472,7 +471,6 @@ def create_pool(**options):
     return ProcessPoolExecutor(1, multiprocessing.get_context("spawn"), **options)
 
 
-@pytest.mark.slow
 def test_a_worker_that_starts_later_gets_the_first_version_of_the_rules():
     define("(rules(), edit('fees.py'))[0]")
     with create_pool(max_tasks_per_child=1) as pool:
@@ -523,7 +521,6 @@ def test_the_cache_of_machine_code_is_no_input(tmp_path, monkeypatch):
     assert sweep(iterations=1) == first
 
 
-@pytest.mark.slow
 def test_a_worker_does_not_answer_from_the_outdated_cache_of_an_earlier_sweep():
     define("cached()", "cached = functools.cache(read)")
     with create_pool() as pool:

@@ -208,7 +208,6 @@ def test_results_after_an_automatic_reload_are_reused_after_a_restart(monkeypatc
     assert capsys.readouterr().err.endswith("reused 3 of 3 runs\n")
 
 
-@pytest.mark.slow
 def test_the_jobs_of_the_guide_share_their_results(monkeypatch, capsys):
     page = "docs/guides/experiments.md"
     Path("pond.py").write_text(code_blocks("Run a simulation", "python", page=page)[0])

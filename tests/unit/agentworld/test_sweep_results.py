@@ -111,7 +111,6 @@ def create_values():
     ]
 
 
-@pytest.mark.slow
 def test_different_values_never_share_a_result_and_equal_values_do():
     """Two values with the same key would count as replicates, and exchange their results in the reverse order."""
     first = stamps(stamp, {"value": create_values()})
@@ -178,6 +177,7 @@ def test_a_value_that_cannot_be_identified_is_refused_with_its_place():
         sweep(stamp, {"token": object()})
 
 
+@pytest.mark.quick
 def test_reused_rows_have_the_types_of_fresh_rows():
     def model(seed):
         values = (1, 1.0, True, (1,), {1}, b"", np.float32(1), np.arange(2), Mood.CALM, float("nan"), {1: None})
@@ -285,7 +285,6 @@ if __name__ == "__main__":
 """
 
 
-@pytest.mark.slow
 def test_another_process_reuses_results_until_the_file_changes_outside_its_main_block():
     def run(source, hash_seed):
         Path("script.py").write_text(source)
@@ -317,7 +316,6 @@ def create_caching_model():
     return model
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "create_model",
     [lambda: fee, lambda: fee_in_thread, create_caching_model, lambda: partial(fee, baseline=World("lake.py"))],
@@ -332,7 +330,6 @@ def test_rule_files_and_their_imports_are_covered(create_model):
     assert [row["fee"] for row in sweep(create_model(), iterations=2)] == [-2, -2]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fast", [False, True])
 def test_a_world_as_a_parameter_is_identified_by_its_state_and_not_by_its_files(fast):
     world = World("lake.py", fast=fast)
@@ -345,7 +342,6 @@ def test_a_world_as_a_parameter_is_identified_by_its_state_and_not_by_its_files(
     assert stamps(fee, {"baseline": world}) != first
 
 
-@pytest.mark.slow
 def test_a_result_whose_rule_file_is_gone_is_not_reused():
     def model(seed):
         Path("lake.py").write_text(RULES)
@@ -357,7 +353,6 @@ def test_a_result_whose_rule_file_is_gone_is_not_reused():
         assert sweep(model) != sweep(model)
 
 
-@pytest.mark.slow
 def test_rule_files_are_covered_if_the_model_changes_its_directory():
     def model(seed):
         with contextlib.chdir("copy"):
@@ -390,6 +385,7 @@ def test_the_error_of_a_failed_run_has_the_rows_of_the_others(has_executor, capl
     assert caplog.text.count("the other runs continue") == 1
 
 
+@pytest.mark.quick
 def test_only_failed_runs_are_repeated():
     with pytest.raises(KeyError) as error:
         sweep(fail_on_odd, iterations=4)
@@ -408,7 +404,6 @@ def test_an_interrupt_ends_the_sweep_and_keeps_the_finished_runs():
     assert error.value.finished_rows == sweep(model)
 
 
-@pytest.mark.slow
 def test_an_error_that_cannot_be_unpickled_does_not_break_the_other_processes():
     Path("study.py").write_text("""
 class Odd(Exception):

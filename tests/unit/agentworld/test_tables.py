@@ -14,6 +14,9 @@ from agentworld_core.errors import InvalidField, NotFound
 from agentworld_util.columns import merge_columns
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 GARDEN = """from agentworld import emit, on, rows
 
 plants = rows("plants")

@@ -6,8 +6,6 @@ from agentworld.testing import call
 from agentworld.world import World
 from tests.unit.agentworld.scripts import import_script
 
-pytestmark = pytest.mark.slow
-
 SCRIPT = """\
 from agentworld import chance, emit, on, rows, view
 

@@ -47,7 +47,6 @@ def test_native_rules_leave_the_imports_of_other_threads_alone(tmp_path, monkeyp
     assert not {"prices", "rates", "rules"} & sys.modules.keys()
 
 
-@pytest.mark.slow
 def test_a_rule_can_be_tested_while_another_thread_runs_a_script(inn):
     rule = importlib.import_module("inn").stay
     with ThreadPoolExecutor(1) as pool:

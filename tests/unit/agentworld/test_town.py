@@ -41,7 +41,6 @@ def town(tmp_path, monkeypatch):
         sys.modules.pop(name, None)
 
 
-@pytest.mark.slow
 async def test_season_matches_the_documented_result_and_conserves_gold(town):
     world = World([town / "town.py"], fuel_limit=10_000_000)
     found = await importlib.import_module("taxes").season(world, 100, 20)
@@ -50,7 +49,6 @@ async def test_season_matches_the_documented_result_and_conserves_gold(town):
     assert gold + world.module_state("town")["chest"] == 100 * 100
 
 
-@pytest.mark.slow
 async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
     world, folk = World(WITH_LOOKS, fuel_limit=10_000_000), importlib.import_module("folk")
     folk.DICE.seed(1)
@@ -72,7 +70,6 @@ async def test_folk_register_with_icons_act_on_beats_and_answer_messages(town):
         await living
 
 
-@pytest.mark.slow
 def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
     advice = {"": "agentworld dev town.py", "127.0.0.1": "kubectl get"}
 
@@ -91,7 +88,6 @@ def test_folk_script_explains_how_to_start_the_town_if_it_is_unreachable(town):
         assert (done.returncode, gateway in said, remedy in said) == (1, True, True)
 
 
-@pytest.mark.slow
 def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
     first = os.open(tmp_path, os.O_RDONLY)
     fcntl.flock(first, fcntl.LOCK_EX)
@@ -101,7 +97,6 @@ def test_second_demo_refuses_to_start_while_the_first_runs(tmp_path):
     assert (done.returncode, done.stdout, "already" in done.stderr) == (1, "", True)
 
 
-@pytest.mark.slow
 async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks():
     async with World(WITH_LOOKS, fuel_limit=10_000_000).connect(agent="ada") as ada:
         actions = actions_of(await ada.client.description())
@@ -109,7 +104,6 @@ async def test_action_descriptions_come_from_the_town_rules_and_not_from_looks()
     assert "news" in actions["town.tell"]["properties"]
 
 
-@pytest.mark.slow
 def test_gold_of_a_departed_agent_goes_to_the_town_chest():
     world = World(WITH_LOOKS, fuel_limit=10_000_000)
     bob, eve = world.agents(["bob", "eve"])
@@ -119,7 +113,6 @@ def test_gold_of_a_departed_agent_goes_to_the_town_chest():
     assert ([*world.rows("town", "people")], world.module_state("town")["chest"]) == (["eve"], 120)
 
 
-@pytest.mark.slow
 def test_buyer_gets_the_cheapest_offer():
     world = World(WITH_LOOKS[0], fuel_limit=10_000_000)
     ada, bob, eve = world.agents(["ada", "bob", "eve"])
@@ -133,7 +126,6 @@ def test_buyer_gets_the_cheapest_offer():
         eve.act("town.buy", goods="bread", most=100)
 
 
-@pytest.mark.slow
 def test_documented_feast_rule_and_its_test_work(town):
     names = {}
     exec(TEST, names)
@@ -148,7 +140,6 @@ def test_documented_feast_rule_and_its_test_work(town):
         bob.act("town.feast")
 
 
-@pytest.mark.slow
 @pytest.mark.filterwarnings("ignore:.*IndexError")
 def test_documented_bug_is_found_and_fixed_with_the_recorded_draw(town):
     rules = town / "town.py"
@@ -173,7 +164,6 @@ def test_the_tax_is_a_parameter(town):
         assert answer.rows["people"]["ada"]["gold"] == left
 
 
-@pytest.mark.slow
 def test_python_and_c_lake_modules_give_the_same_state_events_and_results():
     def history(rules):
         world = World([rules], fuel_limit=10_000_000)

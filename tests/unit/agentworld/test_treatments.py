@@ -7,6 +7,9 @@ from agentworld.views import cached_description
 from agentworld.world import World
 from agentworld_core.errors import InvalidField
 
+pytestmark = pytest.mark.quick
+
+
 SHOP = '''"""A shop."""
 from agentworld import on, start
 from prices import HANDLING

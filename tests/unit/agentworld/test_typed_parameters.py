@@ -5,6 +5,8 @@ import pytest
 from agentworld.parameters import Typed
 from agentworld_core.errors import InvalidField
 
+pytestmark = pytest.mark.quick
+
 
 def set_value(layout, declaration, text):
     source = f"from typing import *\nMotto = str | None\nX{declaration}\n"
@@ -13,6 +15,7 @@ def set_value(layout, declaration, text):
     return names["X"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("declaration", "text", "value"),
     [

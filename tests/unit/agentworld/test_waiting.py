@@ -85,7 +85,6 @@ async def run_market(rules, *, latency_seed, **options):
     return world
 
 
-@pytest.mark.slow
 async def test_a_seeded_run_does_not_depend_on_how_long_agents_think_or_on_the_mode(rules):
     first, second = [await run_market(rules, latency_seed=seed, seed=7) for seed in (1, 2)]
     fast = await run_market(rules, latency_seed=3, seed=7, fast=True)
@@ -127,7 +126,6 @@ async def connect_to_node(rules, folder, *, beat_ms):
             yield alice
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 @pytest.mark.parametrize("open_connection", [connect_in_process, connect_to_node])
 async def test_a_deadline_means_the_same_on_a_node_and_in_process(rules, tmp_path_factory, open_connection):
@@ -167,6 +165,7 @@ async def test_a_deadline_must_be_a_time_on_the_clock(world, time):
             await ada.wait_until(time)
 
 
+@pytest.mark.quick
 async def test_messages_and_polls_let_time_pass(world):
     async def write(bob):
         await bob.wait_until(2000)
@@ -313,7 +312,6 @@ async def test_late_agents_are_awaited_briefly_and_other_tasks_hold_no_time(worl
     assert Counter(name for name, _ in world.module_state("market")["quotes"]) == {"ada": 4, "late": 4}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pauses", [[0] * 4, [0.5] * 4, [1, 10, 10, 10]])
 async def test_a_program_that_steps_the_world_keeps_control_of_its_time(world, pauses):
     async def listen():
@@ -339,7 +337,6 @@ async def test_a_short_timeout_ends_a_wait_between_the_steps_of_a_program(world)
     assert world.clock_ms == 1000
 
 
-@pytest.mark.slow
 async def test_a_wait_without_beats_names_its_subject_and_the_remedy(rules):
     async with World(rules, fast=True, beat_ms=0).connect(agent="ada") as ada:
         await ada.register()
@@ -368,6 +365,7 @@ async def test_an_agent_that_connects_late_can_end_a_wait_without_beats():
     await writing
 
 
+@pytest.mark.quick
 async def test_no_time_passes_for_a_listener_that_outlives_the_connections(world):
     async with world.connect(agent="ada") as ada:
         listening = asyncio.create_task(next_event(ada))
@@ -387,6 +385,7 @@ async def test_the_beats_for_an_event_that_never_comes_are_limited(world, monkey
     assert world.clock_ms == 80_000
 
 
+@pytest.mark.quick
 async def test_a_rule_that_fails_at_a_beat_reaches_the_waiting_agents(rules):
     async with World(rules, fast=True, strict=True, FAILS=True).connect(agents=["ada", "bob"]) as (ada, bob):
         errors = await asyncio.gather(ada.wait_until(9000), anext(bob.inbox()), return_exceptions=True)
@@ -430,7 +429,6 @@ async def test_reading_the_same_state_before_each_call_of_a_model_is_not_polling
         assert copy.copy(world).clock_ms == 0
 
 
-@pytest.mark.slow
 async def test_a_task_that_holds_the_time_for_long_is_named(world, caplog):
     async def show_progress():
         await asyncio.sleep(50)

@@ -12,8 +12,6 @@ import pytest
 from agentworld.experiments import batch_run
 from agentworld.sweeps.pool import MAX_ATTEMPTS, WorkerLost, WorkerPool
 
-pytestmark = pytest.mark.slow
-
 MODEL = """
 import os
 def model(seed, fate, log):

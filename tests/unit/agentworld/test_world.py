@@ -15,6 +15,9 @@ from agentworld_core.errors import InvalidField, NotAvailable, NotFound, WrongWo
 from agentworld_core.messages import MAX_ACTIONS_PER_BATCH
 from agentworld_sandbox import WasmSandbox
 
+pytestmark = pytest.mark.quick
+
+
 COUNTER = Path(__file__).parents[3] / "examples" / "modules" / "counter" / "counter.wasm"
 
 
@@ -206,9 +209,9 @@ def test_failed_rule_refuses_the_action_and_reports_its_location(save_script, na
     assert [event.payload["code"] for event in world.events("module.call_failed")] == ["trap", "trap"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("native", [True, False])
 @pytest.mark.parametrize("copied", [copy.copy, copy.deepcopy, lambda world: pickle.loads(pickle.dumps(world))])
-@pytest.mark.slow
 def test_copied_world_is_independent_and_reaches_the_same_state(save_script, native, copied):
     world = World(save_script("lake.py", CORRECTED), native=native, seed=7)
     world.agent("ada")

@@ -16,6 +16,9 @@ from agentworld_core.player_claims import Account
 from agentworld_node.players import account_log
 from agentworld_node.players.account_log import REPEAT_INTERVAL_MS, AccountLog
 
+pytestmark = pytest.mark.quick
+
+
 PEOPLE, PROGRAMS = "https://login.example.com", "https://ci.example.com"
 PLAYERS = {"issuer": PROGRAMS, "audience": "game", "claims": {"sub": "*"}}
 PLAYERS["issuers"] = [{"issuer": PEOPLE, "audience": "game", "idClaim": "email", "claims": {"sub": ["*"]}}]

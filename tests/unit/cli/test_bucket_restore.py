@@ -9,6 +9,9 @@ import pytest
 from agentworld_cli.bucket_restore import LONG_HISTORY_BLOCKS, RestoreJob, _find_credentials, _parse_bucket_url
 from agentworld_core.errors import InvalidField, NotFound
 
+pytestmark = pytest.mark.quick
+
+
 SECRET = {"kind": "Secret", "metadata": {"name": "s3"}, "stringData": {"accessKeyId": "a", "secretAccessKey": "b"}}
 
 

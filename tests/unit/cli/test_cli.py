@@ -182,7 +182,6 @@ class TestSubmit:
             assert invoke("submit", *ada, *words).exit_code == 0
         assert node.ledger.height == 2
 
-    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("words", "says"),
         [
@@ -222,7 +221,6 @@ class TestSubmit:
             result = invoke("submit", *ada, "--file", "-", text=good + text)
             assert (result.exit_code, "line 2" in result.stderr) == (FAILED, True), text
 
-    @pytest.mark.slow
     def test_unknown_outcome_prints_a_nonce_that_makes_the_retry_idempotent(
         self, node: Node, background: Background, ada: tuple[str, ...], material: Material
     ) -> None:
@@ -279,6 +277,7 @@ class TestReadCommands:
             patch.setattr(node.ledger, "chain", dataclasses.replace(node.ledger.chain, sandbox=sandbox))
             assert f"engine problem  {sandbox.problem}" in invoke(*words).stdout
 
+    @pytest.mark.quick
     def test_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         (status,) = lines(invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}", "-o", "json"))
@@ -361,7 +360,6 @@ class TestReadCommands:
         assert nothing.stderr == text_snapshot
         assert invoke("events", "lake.caught", "-o", "excel").stdout == "\ufeff" + nothing.stdout
 
-    @pytest.mark.slow
     def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
         said = ["=1+1", "+49 170", "-x", "@x", "\t=1", "\r=1", "\n=1", "＝1", "b", "a\r\nb", -5, ["=1"]]
         invoke("submit", *ada, "agent.register", '{"position": [-3, 0]}')
@@ -372,6 +370,7 @@ class TestReadCommands:
         assert [row["body"] for row in rows] == cells
         assert [row["body"] for row in lines(invoke("events", "message.sent", "-o", "json"))] == said
 
+    @pytest.mark.quick
     def test_control_characters_in_agent_text_are_escaped(self, node: Node, ada: tuple[str, ...]) -> None:
         escapes = {"\x07": r"\x07", "\x1b": r"\x1b", "\x9b": r"\x9b", "\r": r"\x0d", "\u202e": r"\u202e", "\n": r"\n"}
         texts = [f"a{character}]0;title" for character in escapes]
@@ -399,6 +398,7 @@ class TestReadCommands:
         result = invoke("module", "list", "--gateway", f"http://127.0.0.1:{node.http_port}/elsewhere")
         assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
 
+    @pytest.mark.quick
     def test_follow_reports_that_it_waits_for_a_future_height(
         self,
         background: Background,
@@ -435,6 +435,7 @@ class TestReadCommands:
         shown = invoke("consensus", "status").stdout
         assert ("ok idle" in shown, "missing" in shown) == (True, False), shown
 
+    @pytest.mark.quick
     def test_network_commands_show_peers_providers_and_problems(
         self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
     ) -> None:
@@ -460,6 +461,7 @@ class TestReadCommands:
         assert ": is [forged]; " in result.stdout
         assert result.stdout.partition("[forged]; ")[2] == text_snapshot
 
+    @pytest.mark.quick
     def test_version_help_and_usage_errors_are_printed(self) -> None:
         assert invoke("version").stdout.startswith("agentworld ")
         assert set(lines(invoke("version", "-o", "json"))[0]) == {"version"}
@@ -474,6 +476,7 @@ class TestReadCommands:
 
 
 class TestVerify:
+    @pytest.mark.quick
     def test_valid_world_is_verified_and_the_block_store_is_reused(
         self, node: Node, ada: tuple[str, ...], tmp_path: Path
     ) -> None:
@@ -505,6 +508,7 @@ class TestVerify:
 
 
 class TestInspect:
+    @pytest.mark.quick
     def test_inspect_shows_verified_agents_receipts_blocks_and_segments(
         self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
     ) -> None:
@@ -651,6 +655,7 @@ class TestMisbehavingGateways:
 
 
 class TestNodeCommand:
+    @pytest.mark.quick
     def test_a_node_of_a_local_world_does_not_start_without_its_access_file(
         self, material: Material, tmp_path: Path
     ) -> None:

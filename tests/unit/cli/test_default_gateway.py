@@ -22,6 +22,9 @@ from agentworld_core.errors import AgentWorldError, InvalidField, NotAvailable
 from agentworld_supervisor.lockfile import SupervisorLock, SupervisorRecord, write_record
 from tests.unit.cli.test_local_worlds import base, create_world_dir, invoke
 
+pytestmark = pytest.mark.quick
+
+
 __all__ = ["base"]
 
 OWN = "http://127.0.0.1:8091"

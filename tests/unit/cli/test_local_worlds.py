@@ -35,6 +35,8 @@ from agentworld_supervisor.status import WorldState
 from agentworld_supervisor.waiting import _exit_error
 from agentworld_supervisor.world_dir import WorldDir
 
+pytestmark = pytest.mark.quick
+
 
 def invoke(*words: object, text: str | None = None) -> Result:
     return CliRunner().invoke(app, [str(word) for word in words], input=text)

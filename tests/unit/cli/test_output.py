@@ -17,6 +17,8 @@ from agentworld_cli.suggestions import format_command
 from agentworld_core.errors import AgentWorldError
 from agentworld_core.text_pairs import shorten_pair
 
+pytestmark = pytest.mark.quick
+
 
 def test_values_are_not_wrapped_or_truncated_in_a_narrow_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
     written = io.StringIO()
@@ -84,6 +86,7 @@ PRINTERS: dict[str, Callable[[str], object]] = {
 }
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("printer", PRINTERS)
 def test_text_for_pasting_is_printed_exactly(screen: io.StringIO, printer: str) -> None:
     for text in EXACT_TEXTS:

@@ -16,6 +16,8 @@ from agentworld_client.access.credentials import find_replacement
 from agentworld_supervisor.lockfile import SupervisorLock
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 
+pytestmark = pytest.mark.quick
+
 
 def choose(source: str, **params: object) -> dict[str, object]:
     owner_access.choose_access(

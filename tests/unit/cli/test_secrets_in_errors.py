@@ -55,7 +55,6 @@ def test_a_usage_error_hides_the_secret_of_a_misplaced_address(words) -> None:
     assert "SECRET" not in result.stderr
 
 
-@pytest.mark.slow
 def test_an_error_can_be_printed_by_a_python_without_ssl() -> None:
     program = """
 import sys

@@ -48,7 +48,6 @@ def test_help_and_version_import_no_heavy_dependencies(words: tuple[str, ...]) -
     assert "agentworld" in result.stdout
 
 
-@pytest.mark.slow
 def test_submit_does_not_import_node_dependencies() -> None:
     result = python("-c", "import agentworld_cli.commands.submit, sys; print(*sys.modules)")
     assert not {"yaml", "agentworld_core.planning.topology", "wasmtime", "libp2p"} & set(result.stdout.split())
@@ -113,12 +112,10 @@ print(memory_mib(os.getpid(), "RssAnon") - before)
 """
 
 
-@pytest.mark.slow
 def test_tuned_malloc_returns_the_memory_of_large_objects_between_small_ones() -> None:
     assert float(python("-c", LARGE_AND_SMALL, cwd=ROOT).stdout) < 16
 
 
-@pytest.mark.slow
 def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
     for name in MODULES.values():
         importlib.import_module(name)
@@ -153,7 +150,6 @@ main()
     assert (result.returncode, result.stdout, result.stderr) == (130, "", "")
 
 
-@pytest.mark.slow
 def test_interpreter_shutdown_cannot_change_the_exit_code_after_importing_obstore() -> None:
     # The atexit handler simulates an obstore thread that aborts during interpreter shutdown.
     aborting = """
@@ -179,7 +175,6 @@ main()
     assert python("-c", program, "--help").stdout.endswith("main is collected: False\n")
 
 
-@pytest.mark.slow
 def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) -> None:
     folder = tmp_path / "Grüße"
     folder.mkdir()
@@ -195,8 +190,8 @@ def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) 
         pytest.param("--version >/dev/full", 1, marks=needs_linux("/dev/full")),
         pytest.param("dev --help >/dev/full", 1, marks=needs_linux("/dev/full")),
         pytest.param("version >/dev/full", 1, marks=needs_linux("/dev/full")),
-        pytest.param("list -o json >/dev/full", 1, marks=[needs_linux("/dev/full"), pytest.mark.slow]),
-        pytest.param("list >&- 2>&-", 0, marks=pytest.mark.slow),
+        pytest.param("list -o json >/dev/full", 1, marks=needs_linux("/dev/full")),
+        ("list >&- 2>&-", 0),
     ],
 )
 def test_closed_or_full_stdout_causes_no_traceback(tmp_path: Path, words: str, code: int) -> None:

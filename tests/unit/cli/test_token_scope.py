@@ -23,7 +23,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.errors import Unauthenticated
 from tests.unit.client.scripted import scripted
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time]
+pytestmark = pytest.mark.real_time
 
 TOKEN, OTHER_TOKEN = "aurora-0123456789abcdef", "borealis-0123456789abcdef"
 SECOND_ADDRESSES = {"source", "sources", "other"}

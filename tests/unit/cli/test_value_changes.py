@@ -8,6 +8,9 @@ import pytest
 
 from agentworld_cli.value_changes import describe_change
 
+pytestmark = pytest.mark.quick
+
+
 LONG = list(range(100))
 
 

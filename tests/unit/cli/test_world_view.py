@@ -15,6 +15,9 @@ from agentworld_core.hashing import content_id
 from agentworld_core.ids import peer_id_of
 from agentworld_supervisor.status import NodeState, WorldState
 
+pytestmark = pytest.mark.quick
+
+
 NAMES = ("ada-0", "ada-1", "ada-2", "bo-0")
 
 

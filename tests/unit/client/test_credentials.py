@@ -32,6 +32,9 @@ from tests.unit.client.scripted import hang_up, refusal, scripted
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import register
 
+pytestmark = pytest.mark.quick
+
+
 OLD, NEW, OTHER = "old-0123456789abcdef", "new-0123456789abcdef", "other-0123456789abcdef"
 URL = "https://aurora.example:8080"
 OK = web.json_response({"status": "fine"})

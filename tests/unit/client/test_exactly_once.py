@@ -76,7 +76,6 @@ def places(actions: Any) -> list[bytes]:
     return [one.payload_cbor for one in actions]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ahead", few_of([5_000, 1, 10**13]))
 async def test_actions_with_stale_nonces_are_signed_again_and_committed_once_in_order(ahead: int) -> None:
     world, ada = World(NonceWindow(NOW + ahead + 1000)), agent()

@@ -72,7 +72,6 @@ async def test_a_key_file_gets_the_new_key_and_other_agents_keep_the_old_one(nod
             assert (await agent.act("agent.move", to=[1, 1])).ok
 
 
-@pytest.mark.slow
 async def test_actions_around_a_change_run_once_and_in_order(node):
     async with connect(node.url, agent="ada") as ada:
         await ada.register()
@@ -86,6 +85,7 @@ async def test_actions_around_a_change_run_once_and_in_order(node):
         assert await moves(ada) == [*range(len(tasks))]
 
 
+@pytest.mark.quick
 async def test_a_second_process_follows_the_change_with_its_signed_actions(node):
     async with connect(node.url, agent="ada") as ada, connect(node.url, agent="ada") as twin:
         await ada.register()

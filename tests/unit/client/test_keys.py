@@ -30,6 +30,8 @@ from agentworld_core.world.actions import sign_action
 from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.world.agents import register
 
+pytestmark = pytest.mark.quick
+
 
 def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path: Path) -> None:
     signer, path = generate(), tmp_path / "deep" / "ada.pem"

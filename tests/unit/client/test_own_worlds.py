@@ -24,7 +24,7 @@ from tests.js_packages import ROOT
 from tests.prerequisites import needs_nodejs
 from tests.unit.client.scripted import scripted
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 OWN, NEXT, GIVEN = "own-0123456789abcdef", "next-0123456789abcdef", "given-0123456789abcdef"
 OK = web.json_response({"status": "fine"})

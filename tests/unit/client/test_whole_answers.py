@@ -14,8 +14,6 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotFound
 from agentworld_core.signing import Ed25519Signer
 
-pytestmark = pytest.mark.slow
-
 TOWN = """
 from agentworld import emit, on, rows
 

@@ -49,7 +49,6 @@ def run_without_unix(program: str, directory: Path, *arguments: str) -> None:
     subprocess.run(command, cwd=directory, env=os.environ | homes, check=True, timeout=300)
 
 
-@pytest.mark.quick
 def test_the_client_is_imported_and_stores_and_locks_keys(tmp_path: Path) -> None:
     program = """
 import importlib, pathlib, pkgutil
@@ -69,7 +68,6 @@ with locked_directory(pathlib.Path()):
     assert (tmp_path / "ada.pem").read_bytes() == b"key"
 
 
-@pytest.mark.slow
 def test_a_fast_world_runs_an_agent_and_keeps_the_results_of_a_sweep(tmp_path: Path) -> None:
     (tmp_path / "total.py").write_text(RULES)
     program = """

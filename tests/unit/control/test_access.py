@@ -21,6 +21,9 @@ from agentworld_util import certificates
 from agentworld_util.clock import unix_ms
 from tests.authority import Authority
 
+pytestmark = pytest.mark.quick
+
+
 DAY_MS = 86_400_000
 VALUE, OTHER = "a-token-of-the-user-1", "a-token-of-the-user-2"
 TEAM = {"name": "team", "role": "Submit"}

@@ -28,7 +28,6 @@ from tests.unit.core.manifests.samples import manifest
 from tests.unit.node.material import agent, signer
 
 __all__ = ["world"]
-pytestmark = pytest.mark.slow
 
 BAN = None
 NEW, OTHER = signer("new").public_key, signer("other").public_key

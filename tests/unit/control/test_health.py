@@ -40,6 +40,9 @@ from tests.unit.core.manifests.samples import validator, world
 from tests.unit.core.membership.worlds import signer, statement, successor
 from tests.unit.core.planning.test_membership import GOVERNANCE, NAMES, directory
 
+pytestmark = pytest.mark.quick
+
+
 NOW_MS = 1_767_225_600_000
 CURRENT = directory()
 NEXT = successor(CURRENT, DirectoryChanges(reason="a change"), GOVERNANCE)

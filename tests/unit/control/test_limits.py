@@ -5,8 +5,6 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
-import pytest
-
 from agentworld_client.governance.world_limits import FUEL, STATE
 from agentworld_control.limits.apply import apply_limits
 from agentworld_control.limits.status import LimitsStatus, parse_status
@@ -18,7 +16,6 @@ from tests.unit.node.material import signer
 
 __all__ = ["world"]
 
-pytestmark = pytest.mark.slow
 
 MORE = 20_000_000
 

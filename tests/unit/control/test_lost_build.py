@@ -5,8 +5,6 @@ from __future__ import annotations
 from typing import Any
 from unittest import mock
 
-import pytest
-
 from agentworld_client.gateway import GatewayClient
 from agentworld_control.modules.build import BuiltModule
 from agentworld_control.modules.plan import Deployment
@@ -26,7 +24,6 @@ from tests.unit.control.test_module_deployment import (
 )
 
 __all__ = ["plane", "world"]
-pytestmark = pytest.mark.slow
 
 REVISION = "5" * 64
 

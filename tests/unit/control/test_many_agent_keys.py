@@ -21,6 +21,9 @@ from tests.simulation.control import ledger as simulated
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.node.material import signer
 
+pytestmark = pytest.mark.quick
+
+
 WORLD = parse_manifest(manifest("World", "aurora", {}))
 GOVERNOR, KEY = signer("gov"), signer("new").public_key
 

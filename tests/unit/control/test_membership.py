@@ -104,7 +104,6 @@ async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> 
     check_directory_chain(home)
 
 
-@pytest.mark.slow
 @on_all_backends
 async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home: ControlPlane) -> None:
     await home.begin(world(3))
@@ -445,7 +444,6 @@ EDITS: dict[str, tuple[int, dict[str, Any]]] = {
 """For each scenario: the initial number of validators, and the manifest that is then applied."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("edit", few_of(EDITS, 2))
 async def test_crash_before_or_after_any_write_leads_to_the_same_result(edit: str) -> None:
     async def outcome(killed_at: float) -> tuple[Any, int]:

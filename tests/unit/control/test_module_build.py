@@ -21,6 +21,9 @@ from agentworld_supervisor.module_build import build_source
 from tests.counter import CODE, MANIFEST
 from tests.unit.cli.test_cli import invoke
 
+pytestmark = pytest.mark.quick
+
+
 RULES = b"from agentworld import on\nimport rates\nSIGN = ''\n@on('town.pay')\ndef pay(state, action): pass\n"
 TOWN = {"town.py": RULES, "rates.py": b"BASE = 1\n"}
 COUNTER = {"counter.wasm": CODE, "manifest.json": json.dumps(MANIFEST).encode()}

@@ -53,8 +53,6 @@ from tests.unit.node.material import PARAMETERS, Material, agent, next_epoch, si
 from tests.unit.node.running import PATIENCE, MemoryWorld
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 PATCH = {"patch": [{"set": {"path": ["motto"], "value": "hello"}}]}
 
 

@@ -78,7 +78,6 @@ async def world_with_external_validator(folder: Path) -> tuple[OneMachine, Membe
 # Safety properties
 
 
-@pytest.mark.slow
 async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(
     world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -105,7 +104,6 @@ async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(
     assert text == text_snapshot
 
 
-@pytest.mark.slow
 async def test_validators_of_others_are_not_removed_for_being_absent_from_the_manifest(
     world: SharedWorld, tmp_path: Path
 ) -> None:
@@ -120,7 +118,6 @@ async def test_validators_of_others_are_not_removed_for_being_absent_from_the_ma
     assert len(machine.chain.current.members) == 5
 
 
-@pytest.mark.slow
 async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
     world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -156,7 +153,6 @@ async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
     assert (world.members, world["bo"].waiting()) == (INITIAL_MEMBERS, [])
 
 
-@pytest.mark.slow
 async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
     world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
     seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
@@ -214,7 +210,6 @@ async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(
 # Changes that the parties sign automatically
 
 
-@pytest.mark.slow
 async def test_all_parties_rotate_all_keys_concurrently_without_manual_signatures(world: SharedWorld) -> None:
     for name, home in world.parties.items():
         home.edit(key_of(name, generation=2, **SHORT_OVERLAP), governance_of(name, generation=2))
@@ -224,7 +219,6 @@ async def test_all_parties_rotate_all_keys_concurrently_without_manual_signature
     assert all(home.base.settled and not home.waiting() for home in world.parties.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["validator", "governance"])
 async def test_party_revokes_its_own_key_and_gets_a_new_one(world: SharedWorld, kind: str) -> None:
     home = world["bo"]
@@ -244,7 +238,6 @@ def revoke(home: Party) -> str:
     return stolen
 
 
-@pytest.mark.slow
 async def test_concurrent_revocations_by_all_parties_keep_the_quorum(world: SharedWorld) -> None:
     stolen = [revoke(home) for home in world.parties.values()]
     await world.rounds(30)
@@ -252,7 +245,6 @@ async def test_concurrent_revocations_by_all_parties_keep_the_quorum(world: Shar
     assert world.members == {name: [2] for name in INITIAL_MEMBERS}
 
 
-@pytest.mark.slow
 async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_listed(world: SharedWorld) -> None:
     world["bo"].edit(key_of("bo", generation=2, **SHORT_OVERLAP))
     first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
@@ -271,7 +263,6 @@ async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_
     assert [item.key_id for item in world.chain.current.revoked] == [first]
 
 
-@pytest.mark.slow
 async def test_signed_removal_survives_a_revocation_and_the_removed_party_reports_it(
     world: SharedWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -286,7 +277,6 @@ async def test_signed_removal_survives_a_revocation_and_the_removed_party_report
     assert world["di"].condition("Progressing")[1] == text_snapshot
 
 
-@pytest.mark.slow
 async def test_new_address_of_a_party_is_used_by_the_others_after_a_restart(world: SharedWorld) -> None:
     world["cy"].edit(party("cy", port=4002))
     await world.rounds()
@@ -326,7 +316,6 @@ def overreaching_drafts(world: SharedWorld) -> dict[str, Any]:
     }
 
 
-@pytest.mark.slow
 async def test_drafts_that_affect_other_parties_are_not_signed_automatically(world: SharedWorld) -> None:
     tried = overreaching_drafts(world)
     for document in tried.values():
@@ -341,7 +330,6 @@ async def test_drafts_that_affect_other_parties_are_not_signed_automatically(wor
     assert not world["bo"].waiting(), "nobody offers them any more"
 
 
-@pytest.mark.slow
 async def test_paused_party_signs_nothing(world: SharedWorld, text_snapshot: SnapshotAssertion) -> None:
     for name in ("cy", "di"):
         world[name].edit(party(name, paused=True))
@@ -365,7 +353,6 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
         assert (says.count(draft.title), other.file_name in says) == (1, False)
 
 
-@pytest.mark.slow
 async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_without_signatures(
     world: SharedWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -386,7 +373,6 @@ async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_witho
     assert not any(home.waiting() for home in world.parties.values())
 
 
-@pytest.mark.slow
 async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
     world: SharedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -416,7 +402,6 @@ async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
 
 
-@pytest.mark.slow
 async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_sync(world: SharedWorld) -> None:
     eve = world.join("eve")
     world.chain.behind.add("eve-0")
@@ -434,7 +419,6 @@ async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_
     assert all(home.base.settled and home.base.voting == 5 for home in world.parties.values())
 
 
-@pytest.mark.slow
 async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(
     world: SharedWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -455,7 +439,6 @@ async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_v
     assert world["ada"].condition("FaultTolerant")[1] == text_snapshot
 
 
-@pytest.mark.slow
 async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has_not_signed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -476,7 +459,6 @@ async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has
     assert [len(draft.document.members) for draft in world["bo"].waiting()] == [4]
 
 
-@pytest.mark.slow
 async def test_replayed_admission_does_not_readmit_a_removed_party(world: SharedWorld) -> None:
     admission = world.admitting(world.join("eve").card())
     for make in (lambda: admission, lambda: world.removing("eve")):
@@ -497,7 +479,6 @@ def replacing(world: SharedWorld, card: Any, *also: str) -> Any:
     return world.draft(DirectoryChanges(members=members, governance=keys))
 
 
-@pytest.mark.slow
 async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotating(world: SharedWorld) -> None:
     new = world.join("new", party("di"))
     world["ada"].sign(replacing(world, new.card()))
@@ -513,7 +494,6 @@ async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotatin
     assert not world["ada"].waiting(), "it is done, and not carried over once more"
 
 
-@pytest.mark.slow
 async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -530,7 +510,6 @@ async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval
     assert not new.waiting()
 
 
-@pytest.mark.slow
 async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_key(world: SharedWorld) -> None:
     ada, *rest = world.chain.current.members
     world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
@@ -541,7 +520,6 @@ async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_ke
     assert world.members["ada-0"] == [2]
 
 
-@pytest.mark.slow
 async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_rotation(world: SharedWorld) -> None:
     world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **SHORT_OVERLAP))
     await world.rounds(20)
@@ -583,7 +561,6 @@ def test_a_connected_member_is_in_sync_only_if_a_node_reports_that() -> None:
     assert in_step([dataclasses.replace(status, members=members)]) == ["cy-0"]
 
 
-@pytest.mark.slow
 async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(
     world: SharedWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -603,7 +580,6 @@ async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreach
     assert ada.fleet.history == ["start ada-0", "stop ada-0", "start ada-0"]
 
 
-@pytest.mark.slow
 def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(tmp_path: Path) -> None:
     present, directory = list(INITIAL_MEMBERS), SharedWorld(tmp_path).genesis.directory
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)

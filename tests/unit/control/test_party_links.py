@@ -12,6 +12,9 @@ from agentworld_control.party_links import CONNECT_GRACE_MS, check_party_links
 from tests.unit.control.parties import SharedPoller, SharedWorld
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
 
+pytestmark = pytest.mark.quick
+
+
 RELAYED = MemberSeen(node_id="bo-0", connected=False, in_step=True)
 ADA = NodeStatus(node_id="ada-0", voting=True, sync_state=IN_SYNC, uptime_ms=CONNECT_GRACE_MS, members=(RELAYED,))
 

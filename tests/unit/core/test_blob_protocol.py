@@ -84,7 +84,6 @@ class TestCheckResponse:
         with pytest.raises(error):
             check_contents(request_for(b"one", b"two"), answer)
 
-    @pytest.mark.slow
     def test_piece_list_in_response_to_a_piece_request_is_rejected(self) -> None:
         with pytest.raises(MalformedEncoding):
             check_contents(request_for(b"one", whole=LARGE), Contents((), ids(b"piece")))

@@ -50,7 +50,6 @@ def random_value(rng: random.Random, depth: int = 0) -> Any:
     return {f"k{rng.getrandbits(rng.choice([4, 12]))}": random_value(rng, depth + 1) for _ in range(rng.randrange(5))}
 
 
-@pytest.mark.slow
 def test_random_values_match_canonical_cbor_and_round_trip():
     rng = random.Random(20_260_101)
     for _ in range(100_000):
@@ -250,7 +249,6 @@ def test_lone_surrogate_is_rejected_with_its_field(text):
         assert caught.value.field == field
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("tiny", [b"\x80", b"\xa0", b"\x81" * 12 + b"\x80", b"\x98\x00", b"\x82\x61a\x80"])
 def test_input_with_too_many_containers_is_rejected_before_allocation(tiny, text_snapshot):
     """Four million empty lists fit in 4 MiB, but decoding them would need 300 MiB and block the process for seconds."""
@@ -266,7 +264,6 @@ def test_input_with_too_many_containers_is_rejected_before_allocation(tiny, text
         tracemalloc.stop()
 
 
-@pytest.mark.slow
 def test_large_valid_messages_pass_the_container_limit():
     signatures = tuple(KeySignature(f"{i:032x}", b"") for i in range(64))
     statements = tuple(Revocation("w", f"{i:032x}", "", 0, "a", signatures[: i % 2]) for i in range(4096))

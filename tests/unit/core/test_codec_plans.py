@@ -76,7 +76,6 @@ def test_a_subclass_of_str_is_refused_as_a_key_even_if_the_order_of_equal_keys_i
         encode_value({type("Special", (str,), {})("a"): 1, "b": 2})
 
 
-@pytest.mark.slow
 def test_map_encoding_does_not_depend_on_insertion_order():
     chance = random.Random(15)
     for _ in range(2000):

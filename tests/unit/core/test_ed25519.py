@@ -76,7 +76,6 @@ def test_library_that_accepts_more_than_openssl_is_not_used(monkeypatch: pytest.
     assert verify_bytes(KEY, GOOD, DATA)
 
 
-@pytest.mark.slow
 def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
     asked: list[bytes] = []
 
@@ -105,7 +104,6 @@ def openssl_asked_once():
         yield
 
 
-@pytest.mark.slow
 def test_known_edge_cases_get_the_verdict_of_openssl():
     cases = [case for seed in range(3) for case in mixed_signatures(seed)]
     cases += [
@@ -120,7 +118,6 @@ SCALARS = st.integers(0, ORDER - 1)
 SMALL_COMPONENTS = st.integers(0, 7)
 
 
-@pytest.mark.slow
 @given(secret=SCALARS, nonce=SCALARS, in_key=SMALL_COMPONENTS, in_commitment=SMALL_COMPONENTS, data=st.binary())
 def test_small_order_components_match_openssl_and_non_canonical_scalars_fail(
     secret, nonce, in_key, in_commitment, data

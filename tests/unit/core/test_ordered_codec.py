@@ -13,6 +13,9 @@ from agentworld_core.errors import MalformedEncoding
 from agentworld_core.messages import EventSegment, Receipt, WorldEvent
 from agentworld_core.values import AS_GIVEN, MAX_DEPTH, checked_value
 
+pytestmark = pytest.mark.quick
+
+
 UNSORTED = {"zoe": (3, [4, ()]), "al": {"10": 1, "2": 2}}
 SORTED = {"al": {"2": 2, "10": 1}, "zoe": [3, [4, []]]}
 

@@ -20,6 +20,9 @@ from agentworld_node.network.gate import parse_proofs
 from tests.unit.core.test_peer_admission import chain_at
 from tests.unit.node.material import WORLD, make_genesis, member, peer_id, signer
 
+pytestmark = pytest.mark.quick
+
+
 CLOSED = AccessPolicy(internal_key="a" * 64, peers="Members")
 NOW_MS = 1_800_000_000_000
 GUEST = peer_id("guest")

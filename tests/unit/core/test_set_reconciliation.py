@@ -38,14 +38,12 @@ def compare(theirs: set[int], ours: set[int]) -> tuple[set[int], int]:
     raise AssertionError(f"{LONGEST} cells do not show the difference")
 
 
-@pytest.mark.slow
 @given(LABELS, LABELS, LABELS)
 @settings(max_examples=60)
 def test_the_difference_of_any_two_sets_is_found(common: set[int], theirs: set[int], ours: set[int]) -> None:
     assert compare(common | theirs, common | ours)[0] == (common | theirs) ^ (common | ours)
 
 
-@pytest.mark.slow
 def test_transfer_size_is_at_most_40_bytes_per_difference_plus_a_constant() -> None:
     chance = random.Random(5)
     common = {chance.getrandbits(64) for _ in range(10_000)}

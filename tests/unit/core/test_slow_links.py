@@ -18,6 +18,9 @@ from agentworld_core.slow_links import (
     judge_link,
 )
 
+pytestmark = pytest.mark.quick
+
+
 Fields = Callable[[int], dict[str, Any]]
 
 

@@ -21,7 +21,6 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(VALUES, st.sampled_from(["utf-8", "utf-8-sig", "utf-16", "utf-32"]), st.sampled_from(["\n", "\r\n", "\r"]))
 def test_json_parses_the_same_in_any_unicode_encoding_and_line_ending(value: Any, encoding: str, line_end: str) -> None:
     text = json.dumps(value, ensure_ascii=encoding == "utf-16", indent="\t").replace("\n", line_end)

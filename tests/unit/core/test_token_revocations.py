@@ -12,6 +12,8 @@ from agentworld_core.ban_history import BanHistory
 from agentworld_core.token_revocations import MAX_REVOKED_AGENTS, NO_REVOCATIONS, TokenRevocations
 from tests.unit.core.world.modules.test_agent_keys import approved, key, world_with
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_clock_that_is_set_back_still_revokes_the_latest_ticket():
     first = NO_REVOCATIONS.revoke(["ada"], now_ms=500)

@@ -242,7 +242,6 @@ def test_edge_case_signatures_have_the_stated_result(entry: dict[str, Any]) -> N
     assert verify_bytes(key, signature, data) is entry["verifies"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("entry", FILE["judged_blocks"], ids=lambda entry: entry["why"])
 async def test_block_vectors_are_accepted_or_rejected_as_stated(entry: dict[str, Any]) -> None:
     """The blocks are verified from their bytes alone, as `agentworld verify` does."""

@@ -22,7 +22,6 @@ def test_the_unmodified_seeds_are_accepted(decoder: Decoder) -> None:
     assert outcome.accepted == len(decoder.seeds) or decoder.name == "error in a reply", outcome
 
 
-@pytest.mark.slow
 def test_a_mutated_input_raises_a_typed_error_or_round_trips_unchanged(decoder: Decoder) -> None:
     assert fuzz(decoder, seed=0, count=INPUTS).inputs == INPUTS
 

@@ -79,7 +79,6 @@ class CountingSandbox:
         return result
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_every_generated_block_satisfies_the_kernel_invariants(seed: int) -> None:
     reached: Counter[str] = Counter()

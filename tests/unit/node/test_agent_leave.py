@@ -11,6 +11,8 @@ from tests.prerequisites import needs_nodejs
 from tests.unit.core.world.agents import signer
 from tests.unit.node.api.test_typescript_client import run
 
+pytestmark = pytest.mark.quick
+
 
 async def test_action_queued_after_leave_fails_and_a_resubmitted_leave_has_no_effect(node, text_snapshot):
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:

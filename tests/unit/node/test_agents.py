@@ -101,7 +101,6 @@ async def test_past_events_are_read_without_following_and_filtered_by_kind(node:
         assert found == ["agent.registered", "agent.moved", "agent.moved", "agent.moved"]
 
 
-@pytest.mark.slow
 async def test_concurrent_clients_of_one_agent_commit_each_action_exactly_once(node: RunningNode) -> None:
     async def program(number: int) -> None:
         async with connect(node.url, key=signer("ada"), agent="ada") as ada:
@@ -141,7 +140,6 @@ async def test_connect_reports_a_missing_key_file_or_an_invalid_address(
     assert str(caught.value) == text_snapshot
 
 
-@pytest.mark.slow
 async def test_walker_example_answers_every_message_across_node_restarts(
     alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -170,7 +168,6 @@ async def test_walker_example_answers_every_message_across_node_restarts(
     await asyncio.gather(example, return_exceptions=True)
 
 
-@pytest.mark.slow
 async def test_program_in_the_agents_guide_prints_its_events(
     node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -36,7 +36,6 @@ async def audit_entries(world: MemoryWorld, name: str, kind: str) -> list[dict[s
     return [entry for entry in entries if entry["kind"] == kind]
 
 
-@pytest.mark.slow
 async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path)) as world:
         genesis = world.material.genesis
@@ -99,7 +98,6 @@ async def test_entries_missing_from_the_log_are_restored_from_the_ledger_at_star
         assert [entry["about"] for entry in await audit_entries(world, "v0", "revocation")] == [before[0]["about"]]
 
 
-@pytest.mark.slow
 async def test_revocation_comparison_is_logged_only_when_its_outcome_changes(tmp_path: Path) -> None:
     every_second = {"checkpointInterval": "1s", "reconcileInterval": "1s"}
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:

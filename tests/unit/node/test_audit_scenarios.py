@@ -51,7 +51,6 @@ def corrupt_snapshot_chunk(node: RunningNode) -> None:
     flip_blob(data_folder(node), manifest.chunks[0].content_hash)
 
 
-@pytest.mark.slow
 async def test_replay_reaches_the_announced_head_from_each_api_and_data_directory(world: MemoryWorld) -> None:
     for name in ("v0", "g0"):
         async with world.nodes[name].client() as client:

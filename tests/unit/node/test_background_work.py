@@ -41,7 +41,6 @@ from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.test_defaults import Bucket, bucket, commit_block, new_world, with_backup, within
 
 __all__ = ["bucket", "receiver"]  # fixtures
-pytestmark = pytest.mark.slow
 
 
 @pytest.fixture

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from agentworld_core.consensus.events import WorkPending
 from agentworld_node.consensus import inbox as inbox_module
 from agentworld_node.consensus.inbox import ConsensusInbox, ConsensusMessage
@@ -79,7 +77,6 @@ class TestCommitWaiters:
         await both
         assert waiters.count == 0
 
-    @pytest.mark.slow
     async def test_wait_returns_immediately_above_the_limit(self) -> None:
         waiters = CommitWaiters(2)
         waiting = asyncio.create_task(waiters.wait(["x", "y"], seconds=60))

@@ -24,8 +24,6 @@ from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 within = functools.partial(eventually, seconds=60, pause=0.5)
 
 

@@ -25,7 +25,7 @@ from tests.unit.node.material import Material, agent
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 VOLUME_BYTES = 8 * 1024 * 1024
 

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from unittest import mock
 
-import pytest
-
 from agentworld.debugging.history import find_step
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld
 
 
-@pytest.mark.slow
 async def test_requests_to_a_gateway_do_not_grow_with_its_age(alone: MemoryWorld) -> None:
     (gateway,) = await alone.start("v0")
     (agent,), actions = registrations(1)

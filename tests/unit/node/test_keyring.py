@@ -13,6 +13,9 @@ from agentworld_core.signing import Ed25519Signer
 from agentworld_node.keyring import KeyDir, NodeKeyring
 from tests.unit.core.membership.worlds import first_directory, statement
 
+pytestmark = pytest.mark.quick
+
+
 ONE, TWO = Ed25519Signer(b"\x01" * 32), Ed25519Signer(b"\x02" * 32)
 
 

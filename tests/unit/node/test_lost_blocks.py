@@ -28,7 +28,6 @@ async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
         shutil.rmtree(world.material.node_folder(name) / "data")
 
 
-@pytest.mark.slow
 async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -62,7 +61,6 @@ async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_re
         assert {running.node.ledger.block_hash(1) for running in world.nodes.values()} == {known}
 
 
-@pytest.mark.slow
 async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -107,7 +105,6 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
     await alone.height(2)
 
 
-@pytest.mark.slow
 async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
@@ -119,7 +116,6 @@ async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp
         await world.commit("v3", registrations(1, prefix="b")[1])
 
 
-@pytest.mark.slow
 async def test_validator_that_catches_up_does_not_queue_an_event_per_block(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

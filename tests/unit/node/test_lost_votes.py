@@ -41,7 +41,6 @@ QUICK = Timeouts(
     propose_ms=300, propose_step_ms=100, vote_ms=100, vote_step_ms=50, rebroadcast_ms=100, rebroadcast_longest_ms=300
 )
 LEASELESS = dataclasses.replace(PARAMETERS, leaseless=True)
-pytestmark = pytest.mark.slow
 
 
 def data_dir(world: MemoryWorld, name: str) -> Path:

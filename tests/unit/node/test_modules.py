@@ -37,6 +37,8 @@ from tests.unit.node.sync.test_block_sync import start as follow
 from tests.unit.node.sync.test_state_sync import Provider, joining
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(scope="module")
 def chain() -> Chain:

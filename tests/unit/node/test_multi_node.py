@@ -4,14 +4,11 @@ from __future__ import annotations
 
 from pathlib import Path
 
-import pytest
-
 from tests.unit.node.material import Material, registrations
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
-@pytest.mark.slow
 async def test_four_validators_and_a_gateway_commit_and_agree(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
         await eventually(world.leader, what="a leader")

@@ -177,7 +177,6 @@ class TestShutdown:
         assert "disk I/O error" in (node.node.failure() or "")
         monkeypatch.undo()
 
-    @pytest.mark.slow
     async def test_leader_with_a_failed_disk_releases_the_lease_immediately(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
             name = await eventually(world.leader, what="a leader")
@@ -230,7 +229,6 @@ class TestIdle:
 
         await eventually(is_idle, what="the end of voting")
 
-    @pytest.mark.slow
     async def test_idle_world_writes_nothing_but_the_lease(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:

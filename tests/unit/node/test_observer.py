@@ -36,6 +36,8 @@ from tests.unit.node.material import WORLD, peer_id, registrations, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(
     alone: MemoryWorld, text_snapshot: SnapshotAssertion

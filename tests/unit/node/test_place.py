@@ -13,7 +13,7 @@ from agentworld_core.planning.node_config import NodeConfig, NodeSettings, Place
 from agentworld_node import place
 from agentworld_node.storage.startup_progress import StartupProgress
 
-pytestmark = pytest.mark.real_time  # for the delivery of a signal
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 def write_files(folder: Path, *, account: str, listed: str) -> NodeConfig:

@@ -27,6 +27,8 @@ from agentworld_util.os_errors import raise_open_file_limit
 from tests.prerequisites import needs_linux
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     synced: list[int] = []

@@ -32,7 +32,6 @@ async def wait_for_all_blocks(node: RunningNode, height: int) -> None:
     await eventually(lambda: node.height >= height and node.node.ledger.first_height == 1, what="all blocks")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([0, 4, 13]))
 async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
     alone: MemoryWorld, before: int, text_snapshot: SnapshotAssertion
@@ -91,7 +90,6 @@ async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld,
         assert refused["error"]["code"] == "unsupported"
 
 
-@pytest.mark.slow
 async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
@@ -112,7 +110,6 @@ async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) 
     assert again.node.ledger.block_events(2) == events
 
 
-@pytest.mark.slow
 async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
     alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -136,7 +133,6 @@ async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
     await eventually(lambda: snapshots() == [3, 6])
 
 
-@pytest.mark.slow
 async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp_path: Path) -> None:
     """The validator and the gateway keep only recent blocks, so only the storage node has the whole history."""
     kinds = {"v0": ("validator", "sequencer"), "s0": ("storage",), "g0": ("gateway",)}

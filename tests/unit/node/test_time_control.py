@@ -5,8 +5,12 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import pytest
+
 from agentworld_node.time_control import TIME_FILE, TimeControl, TimeState, encode_time_state
 from agentworld_util.clock import monotonic_ms
+
+pytestmark = pytest.mark.quick
 
 
 async def test_step_releases_waiters_even_if_the_node_loads_it_after_its_deadline(tmp_path: Path) -> None:

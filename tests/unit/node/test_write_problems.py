@@ -23,6 +23,8 @@ from tests.unit.node.running import RunningNode
 from tests.unit.node.test_node import get
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture(autouse=True)
 def short_lock_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:

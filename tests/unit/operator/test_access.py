@@ -226,7 +226,6 @@ async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_k
     assert (condition(harness), len(accepting(harness, token))) == (APPLIED, 2)
 
 
-@pytest.mark.slow
 @pytest.mark.real_time  # The object store uses its own threads.
 async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     before, harness, _, _ = await buckets.lost_world()
@@ -238,7 +237,6 @@ async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch: p
     assert accepting(harness, entry(harness)) == sorted(harness.nodes.nodes)
 
 
-@pytest.mark.slow
 async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_client_out() -> None:
     for writes in range(1, 9):
         harness = await with_team_token()

@@ -84,7 +84,6 @@ async def test_malformed_uid_is_not_inserted_into_a_suggested_command() -> None:
     assert "curl" not in str(harness.world)
 
 
-@pytest.mark.slow
 async def test_deleted_world_leaves_only_its_data_which_a_new_one_adopts_with_the_suggested_command() -> None:
     harness = await running(2)
     before, head = data(harness), harness.world["head"]["height"]
@@ -109,7 +108,6 @@ async def test_deleted_world_leaves_only_its_data_which_a_new_one_adopts_with_th
     assert kinds(harness) == KEPT, "the next deletion keeps and takes the same"
 
 
-@pytest.mark.slow
 async def test_key_generations_continue_after_adoption() -> None:
     harness = await running(2)
     harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})
@@ -124,7 +122,6 @@ async def test_key_generations_continue_after_adoption() -> None:
     assert harness.member_keys("aurora-1")[-1] == 3
 
 
-@pytest.mark.slow
 async def test_objects_restored_from_a_cluster_backup_without_owners_or_uids_are_adopted() -> None:
     harness = await running(2)
     before = data(harness)
@@ -161,7 +158,6 @@ async def test_orphaned_pods_are_adopted_without_a_restart_and_deleted_with_the_
     assert kinds(harness) == KEPT
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first", few_of((1, 4, 7), 1, 1))
 async def test_adoption_completes_after_a_crash_at_any_write(first: int) -> None:
     harness = await running(1)
@@ -199,7 +195,6 @@ async def test_first_reconcile_protects_the_data_of_a_world_created_by_an_older_
     assert not any("app.kubernetes.io/instance" in labels for labels in marked), "tools that track by it would prune"
 
 
-@pytest.mark.slow
 async def test_deletion_policy_delete_removes_everything_and_frees_the_name() -> None:
     harness = await running(1)
     genesis = data(harness)["genesis"]
@@ -248,7 +243,6 @@ async def test_deleting_a_world_without_a_genesis_leaves_nothing_behind() -> Non
     assert kinds(harness) == set()
 
 
-@pytest.mark.slow
 async def test_adoption_waits_until_the_genesis_keys_and_volumes_are_restored(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
@@ -296,7 +290,6 @@ async def test_adoption_waits_for_a_cluster_restore_in_progress() -> None:
     assert data(harness) == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("lost", few_of([2, 1, 4]))
 async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(
     lost: int, text_snapshot: SnapshotAssertion
@@ -327,7 +320,6 @@ async def test_adoption_is_refused_if_the_world_id_differs() -> None:
     assert harness.condition("World", "aurora", "Ready") == ("False", "FormerWorld")
 
 
-@pytest.mark.slow
 async def test_adoption_with_fewer_replicas_keeps_the_keys_of_all_members() -> None:
     harness = await running(4)
     before = data(harness)

@@ -63,7 +63,6 @@ def events(harness: Harness) -> list[tuple[str, str]]:
     return sorted((item["type"], item["reason"]) for item in found if item["involvedObject"]["kind"] == "AgentKey")
 
 
-@pytest.mark.slow
 async def test_a_change_is_reported_once_and_survives_a_pause(harness: Harness, ledger: World) -> None:
     apply(harness, publicKey=NEW)
     assert await once(harness) == KeysOutcome()
@@ -83,7 +82,6 @@ async def test_a_change_is_reported_once_and_survives_a_pause(harness: Harness, 
     assert (await once(harness), state(harness)) == (KeysOutcome(), "Stalled Drifted")
 
 
-@pytest.mark.slow
 async def test_a_ban_takes_precedence_and_its_deletion_does_not_lift_it(harness: Harness, ledger: World) -> None:
     apply(harness, publicKey=NEW)
     await once(harness)
@@ -97,7 +95,6 @@ async def test_a_ban_takes_precedence_and_its_deletion_does_not_lift_it(harness:
     assert (state(harness), await ledger.proposals()) == ("Stalled Drifted", ["applied", "applied"])
 
 
-@pytest.mark.slow
 async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness: Harness, ledger: World) -> None:
     await ledger.set_governance("gov", "two", threshold=2)
     apply(harness, banned=True)
@@ -107,7 +104,6 @@ async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness: H
     assert (await once(harness), await ledger.proposals()) == (KeysOutcome(), ["rejected"])
 
 
-@pytest.mark.slow
 async def test_a_ban_among_settled_keys_takes_few_requests(
     harness: Harness, ledger: World, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -154,7 +150,6 @@ async def test_a_failed_withdrawal_is_repeated(harness: Harness, monkeypatch: py
     assert "no answer" in harness.message("AgentKey", "ada", "Ready")
 
 
-@pytest.mark.slow
 async def test_settled_keys_are_checked_only_after_an_edit_or_at_a_resync(
     harness: Harness, monkeypatch: pytest.MonkeyPatch
 ) -> None:

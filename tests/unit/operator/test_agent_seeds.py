@@ -68,7 +68,6 @@ async def test_name_of_another_secret_is_reported(name: str) -> None:
     assert name in harness.message("World", "aurora", "Degraded")
 
 
-@pytest.mark.slow
 @pytest.mark.real_time  # The object store uses its own threads.
 async def test_restore_recreates_seeds_and_reports_one_that_the_backup_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
     before, after, _, _ = await lost_world(agentKeySecrets=["folk"])

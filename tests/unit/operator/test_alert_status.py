@@ -11,6 +11,9 @@ from syrupy.assertion import SnapshotAssertion
 from agentworld_client.nodes.status import AlertsState, LastAlert, ReplayState, SinkState
 from tests.unit.operator.harness import START_MS, Harness, mentioning, running
 
+pytestmark = pytest.mark.quick
+
+
 ALERTS = ("True", "AsExpected")
 
 

@@ -49,7 +49,6 @@ async def test_bad_content_in_a_referenced_object_is_reported_with_its_name(refe
     assert "ConfigMap bad" in messages or "Secret bad" in messages
 
 
-@pytest.mark.slow
 async def test_deep_json_in_the_objects_of_a_world_is_replaced() -> None:
     harness = await running(1, gateway={"access": {"tokens": [{"name": "team", "role": "Submit"}]}})
     files = dict(harness.kube.read("ConfigMap", "aurora-config")["data"])

@@ -15,7 +15,10 @@ from agentworld_core.errors import NewerFormat
 from agentworld_node.storage.world_file import FORMAT
 from tests.unit.operator.harness import mentioning, running
 
+pytestmark = pytest.mark.quick
 
+
+@pytest.mark.slow
 @pytest.mark.parametrize(("data_format", "is_replaced"), [(FORMAT, True), (0, True), (FORMAT + 1, False)])
 async def test_the_canary_checks_the_data_format_of_the_running_validator(
     data_format: int, is_replaced: bool, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion

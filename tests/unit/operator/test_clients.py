@@ -21,6 +21,9 @@ from agentworld_operator.fence import fenced
 from agentworld_operator.kube import KubernetesApi, connect, create_api
 from agentworld_operator.reconcile.context import node_client
 
+pytestmark = pytest.mark.quick
+
+
 Handler = Callable[[web.Request], Awaitable[web.StreamResponse]]
 STATEMENT = Revocation(world_id="w", key_id="0" * 32, reason="r", revoked_at_ms=1, requester_id="k", signatures=())
 

@@ -23,6 +23,9 @@ from tests.unit.core.manifests.samples import world
 from tests.unit.operator.fake_nodes import secret
 from tests.unit.operator.harness import Harness, running
 
+pytestmark = pytest.mark.quick
+
+
 TRUST = {"caBundle": {"configMapKeyRef": {"name": "ca"}}}
 TEMPLATE = {
     "env": [{"name": "PROXY", "valueFrom": {"secretKeyRef": {"name": "proxy", "key": "url"}}}],

@@ -30,7 +30,6 @@ def cut(value: Any, levels: int) -> Any:
     return {key: cut(item, levels - 1) for key, item in value.items()}
 
 
-@pytest.mark.slow
 @given(VALUES, TEXTS, st.integers(MAX_DEPTH - 4, MAX_DEPTH + 1))
 def test_exactly_the_values_below_the_limit_are_cut_whatever_the_strings_contain(
     value: Any, text: str, depth: int

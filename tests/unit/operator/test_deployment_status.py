@@ -92,7 +92,6 @@ async def update_validator_and_disconnect(kind: str) -> tuple[Harness, str]:
     return harness, pod
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["gateway", "observer"])
 async def test_an_update_waits_for_a_disconnected_follower_whose_pod_is_still_ready(kind: str) -> None:
     harness, pod = await update_validator_and_disconnect(kind)

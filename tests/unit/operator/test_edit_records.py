@@ -85,6 +85,7 @@ async def test_a_patch_that_has_moved_into_a_manifest_is_pruned(key: Any, spec: 
     assert not spec.keys() & (await generate_again(harness, key)).keys()
 
 
+@pytest.mark.quick
 async def test_a_revocation_and_a_rotation_outlive_their_manifest() -> None:
     harness = await running(4)
     permanent = {"generation": 2, "revoked": [{"keyId": harness.status(*KEY)["activeKeyId"], "reason": "leaked"}]}
@@ -161,6 +162,7 @@ async def test_an_edit_is_acknowledged_once_it_is_recorded(key: Any, spec: Objec
     assert recorded(harness, key) == (None if is_taken_back else spec)
 
 
+@pytest.mark.quick
 async def test_a_record_that_cannot_be_updated_does_not_undo_a_later_edit() -> None:
     harness = await running(1)
     patch(harness, VALIDATOR, {"weight": 2})

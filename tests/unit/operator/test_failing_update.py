@@ -102,6 +102,7 @@ async def test_world_that_waits_for_stuck_rollouts_keeps_its_image() -> None:
     assert image_of(harness) == "node:1"
 
 
+@pytest.mark.quick
 async def test_evicted_pod_returns_and_is_not_restarted_when_the_typo_is_undone() -> None:
     harness = await with_typo()
     evicted = harness.kube.read("Pod", NAME)["metadata"]["uid"]

@@ -45,7 +45,6 @@ def sink_token(harness: Harness) -> bytes:
     return b"".join(map(base64.b64decode, stored.get("data", {}).values()))
 
 
-@pytest.mark.slow
 async def test_a_world_in_which_nothing_changes_costs_only_the_lists_of_its_scope() -> None:
     harness = await with_referenced_secret()
     async with operating(harness) as operator:
@@ -98,6 +97,7 @@ async def test_changes_during_a_gap_in_the_watches_are_found() -> None:
         await eventually(lambda: b"two" in sink_token(harness) and "aurora-0" in harness.kube.names("Role"), seconds=5)
 
 
+@pytest.mark.quick
 async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_world_that_wants_it() -> None:
     harness = await running(1)
     find, requests = harness.kube.find, []
@@ -113,7 +113,6 @@ async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_wor
         await eventually(lambda: harness.kube.names("HTTPRoute"), seconds=6)
 
 
-@pytest.mark.slow
 async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_health_causes_one() -> None:
     harness = await running(4)
     harness.nodes.commit()
@@ -137,7 +136,6 @@ async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_heal
             await eventually(lambda: harness.world["validators"]["ready"] == 3, seconds=21, pause=1)
 
 
-@pytest.mark.slow
 async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -> None:
     harness = await running(4)
     harness.nodes.commit(9)
@@ -148,7 +146,6 @@ async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -
         await eventually(lambda: harness.world["phase"] == "QuorumLost", seconds=41, pause=1)
 
 
-@pytest.mark.slow
 async def test_a_world_that_waits_for_a_quota_is_retried_less_and_less_often() -> None:
     harness = await running(1)
     harness.kube.forbidden = ["create Pod aurora-0"]

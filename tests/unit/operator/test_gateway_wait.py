@@ -72,7 +72,6 @@ async def test_a_ready_gateway_that_does_not_answer_is_late(cluster: Cluster) ->
     assert cluster.state() == "Reconciling Deploying"
 
 
-@pytest.mark.slow
 async def test_a_key_a_ban_and_its_lifting_wait_for_the_gateway(ledger: World) -> None:
     harness = await running(1)
     await harness.once()

@@ -101,7 +101,6 @@ async def test_certificate_follows_the_names_without_a_restart() -> None:
     assert (published(harness), harness.nodes.restarts) == (bundle, restarts)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_killed", [False, True])
 async def test_client_never_fails_in_twenty_years(is_killed: bool) -> None:
     harness = await running(1, gateway=GENERATED)
@@ -135,7 +134,6 @@ async def test_client_survives_a_lost_or_damaged_object(loss: str) -> None:
     assert (first in published(harness), published(harness).count("BEGIN")) == ("key" not in loss, 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refused", [KEY, BUNDLE, TOKEN], ids=lambda place: place[1])
 async def test_refused_write_is_reported_and_postpones_the_new_ca(refused: tuple[str, str]) -> None:
     harness = await running(1, gateway=GENERATED)
@@ -204,6 +202,7 @@ async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section:
     assert (policy_of(harness).tls, KEY[1] in harness.kube.names("Secret")) == (None, False)
 
 
+@pytest.mark.quick
 async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address() -> None:
     exposure = {"service": {"type": "NodePort", "port": 443}, "ingress": {"host": "a.example"}}
     harness = await running(1, gateway={"access": {"tokens": [TEAM]}, **exposure})

@@ -58,6 +58,7 @@ async def running_with_module() -> Harness:
     return harness
 
 
+@pytest.mark.quick
 async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> None:
     harness = await running_with_module()
     assert harness.world["phase"] == "Ready"
@@ -95,7 +96,6 @@ async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_opera
     assert harness.nodes.document.modules == (MODULE,)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("bad", "token"),
     [

@@ -18,6 +18,9 @@ from tests.unit.operator.fake_kube import Object, has_labels
 from tests.unit.operator.harness import running
 from tests.unit.operator.test_modules import Cluster, cluster  # noqa: F401 - a fixture
 
+pytestmark = pytest.mark.quick
+
+
 IMAGE = Image(reference="node:1")
 HELPERS = ("canary", "build", "genesis")
 JOIN = {"genesisHash": "a" * 64, "peers": ["peer.example:4001"]}
@@ -104,6 +107,7 @@ def test_corrected_label_replaces_a_helper(kind: str) -> None:
     assert len({(meta["name"], meta["annotations"].get(TEMPLATE_HASH)) for meta in pods}) == 2
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("phase", ["Pending", "Running", "Failed"])
 @pytest.mark.parametrize(("code", "state"), [(0, "Ready Active"), (2, "Reconciling BuildFailed")])
 async def test_build_is_judged_by_its_own_container(cluster: Cluster, phase: str, code: int, state: str) -> None:  # noqa: F811

@@ -40,7 +40,6 @@ async def stopped(buckets: Buckets, *, saved: int, problem: str = "") -> Harness
     return harness
 
 
-@pytest.mark.slow
 async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == harness.world["head"]["height"] == 9
@@ -67,7 +66,6 @@ async def test_blocks_of_another_instance_do_not_count(
     assert problem in harness.message("World", "aurora", "Degraded")
 
 
-@pytest.mark.slow
 async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
     buckets = Buckets(monkeypatch)
     with monkeypatch.context() as patch:
@@ -96,7 +94,6 @@ async def test_blocks_missing_from_the_bucket_are_reported(
     assert mentioning(harness.message("World", "aurora", "Degraded"), "8", "storage.bucketHeight") == text_snapshot
 
 
-@pytest.mark.slow
 async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

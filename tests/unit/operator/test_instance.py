@@ -70,6 +70,7 @@ async def test_world_keeps_its_instance(event: str) -> None:
     assert set(settings(harness).place.accounts) == accounts(harness)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("with_status", [False, True])
 @pytest.mark.parametrize("has_records", [False, True])
 async def test_copy_with_the_same_names_is_a_restored_instance(with_status: bool, has_records: bool) -> None:

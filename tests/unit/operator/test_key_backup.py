@@ -29,7 +29,6 @@ def decrypted_backup(harness: Harness) -> KeyBackup:
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 
-@pytest.mark.slow
 async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     kept, before = decrypted_backup(harness), sealed(harness)
@@ -55,7 +54,6 @@ async def test_user_provided_identity_is_backed_up() -> None:
     assert decrypted_backup(harness).identities["own"].seed == mine.seed
 
 
-@pytest.mark.slow
 async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> None:
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     assert "bucketTime" not in harness.world["storage"]
@@ -102,7 +100,6 @@ async def test_unreadable_node_settings_are_rewritten(text: str) -> None:
     assert decrypted_backup(harness).identities.keys() == {"aurora-0", "aurora-1"}
 
 
-@pytest.mark.slow
 async def test_damaged_identity_is_reported_and_the_rest_is_backed_up() -> None:
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("Secret", "aurora-1-identity", {"data": {"identity.pem": "YWJj"}})

@@ -10,6 +10,8 @@ from tests.unit.operator.buckets import BACKUP, NEW, SECRETS, put_secret
 from tests.unit.operator.harness import START_MS, Harness, running
 from tests.unit.operator.test_world import voted_twice
 
+pytestmark = pytest.mark.quick
+
 
 def degraded(harness: Harness) -> str:
     return f"{harness.condition('World', 'aurora', 'Degraded')[1]}: {harness.message('World', 'aurora', 'Degraded')}"

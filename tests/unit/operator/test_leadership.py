@@ -21,6 +21,9 @@ from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.operating import KEY, create_controller, let_election_lapse, operating, reconciled
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 NAMESPACE = "default"
 
 

@@ -15,7 +15,6 @@ from tests.unit.operator.harness import running
 from tests.unit.operator.operating import operating, time_passing
 
 
-@pytest.mark.slow
 async def test_the_world_reports_each_step_and_a_new_operator_continues(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = await running(1, gateway={"replicas": 0}, genesis={"maxStateBytes": 2**20})
     steps: list[LimitsStatus] = []

@@ -37,7 +37,6 @@ def lose_all(harness: Harness) -> None:
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
 
-@pytest.mark.slow
 async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapshot: SnapshotAssertion) -> None:
     harness = await with_blocks()
     assert recorded_height(harness) > 0
@@ -55,7 +54,6 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapsho
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_start() -> None:
     harness = await with_blocks()
     await delete(harness)
@@ -70,7 +68,6 @@ async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_star
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
 
 
-@pytest.mark.slow
 async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected() -> None:
     harness = await with_blocks()
     harness.kube.forbidden = ["create Pod aurora-2"]
@@ -98,7 +95,6 @@ def restore_older_volume(harness: Harness, height: int) -> None:
     harness.nodes.slow_sync, harness.nodes.height = [], height
 
 
-@pytest.mark.slow
 async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -130,7 +126,6 @@ async def test_world_continues_from_older_blocks_only_with_the_continue_at_annot
     assert "agentworld.dev/continue-at" not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
 
 
-@pytest.mark.slow
 async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() -> None:
     harness = await with_blocks()
     noted = recorded_height(harness)
@@ -144,7 +139,6 @@ async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() ->
     assert recorded_height(harness) == 911
 
 
-@pytest.mark.slow
 async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
     harness = await with_blocks()
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
@@ -158,7 +152,6 @@ async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
     assert recorded_height(harness) == 511
 
 
-@pytest.mark.slow
 async def test_documented_reset_starts_a_new_world_with_a_new_genesis() -> None:
     """The steps: ``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, apply the World again."""
     harness = await with_blocks()

@@ -20,6 +20,8 @@ from tests.unit.operator.operating import KEY, let_election_lapse, operating, re
 from tests.unit.operator.test_fleet import put_observed
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def delay(harness: Harness, method: str, seconds: float) -> None:
     """Make each call of one method of the API server take this long."""

@@ -19,8 +19,6 @@ from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 from tests.unit.operator.test_membership import revoke, rotate, states
 
-pytestmark = pytest.mark.slow
-
 
 async def create_old_world(count: int, *, rules: int = 7, secrets: int = 30) -> Harness:
     """Return a World after ``count`` rotations and revocations. The last ``secrets`` rotations have left a Secret."""

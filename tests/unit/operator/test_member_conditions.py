@@ -102,7 +102,6 @@ async def test_two_generation_bumps_between_reconciles_create_one_key() -> None:
     assert harness.status(*KEY)["activeGeneration"] == 3
 
 
-@pytest.mark.slow
 async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_next_generation() -> None:
     harness, first, second = Harness(), generate(), generate()
     harness.kube.put(secret("mine", private_pem=first.pem()))

@@ -82,7 +82,6 @@ async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(
     assert "store" not in harness.kube.names("Pod")
 
 
-@pytest.mark.slow
 async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -113,7 +112,6 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
     assert len(harness.events("ValidatorLeft")) == 1
 
 
-@pytest.mark.slow
 async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
@@ -127,7 +125,6 @@ async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: Snapshot
     assert "aurora-3" in harness.kube.names("Pod")
 
 
-@pytest.mark.slow
 async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -151,7 +148,6 @@ async def test_force_annotation_is_removed_after_a_drained_validator_has_left() 
     assert FORCE_REMOVE not in harness.kube.read("Validator", "aurora-1")["metadata"]["annotations"]
 
 
-@pytest.mark.slow
 async def test_drained_validator_leaves_and_rejoins() -> None:
     harness = await running(4)
     harness.apply("Validator", "aurora-2", drain=True)
@@ -165,7 +161,6 @@ async def test_drained_validator_leaves_and_rejoins() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-@pytest.mark.slow
 async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.apply("Validator", "hand", world="aurora", weight=1)
@@ -234,7 +229,6 @@ async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod
 # Rotation
 
 
-@pytest.mark.slow
 async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key() -> None:
     harness = await running(2)
     rotate(harness, "aurora-1", 2)
@@ -282,7 +276,6 @@ async def _rotated_without_a_crash() -> Harness:
     return await _rotated(None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 16), 1, 2))
 async def test_rotation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
@@ -311,7 +304,6 @@ async def test_world_creation_completes_after_a_crash_at_any_write(before: bool,
         assert harness.members == ["aurora-0", "aurora-1"]
 
 
-@pytest.mark.slow
 async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported() -> None:
     harness = await running(2)
     good = harness.kube.read("Secret", "aurora-1-g1")["data"]
@@ -347,7 +339,6 @@ async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(gen
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
-@pytest.mark.slow
 async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_quorum() -> None:
     harness = await running(4)
     for name in harness.kube.names("Secret"):
@@ -361,7 +352,6 @@ async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_qu
     assert [harness.member_keys(f"aurora-{n}") for n in range(4)] == [[2]] * 4, "no number has two keys"
 
 
-@pytest.mark.slow
 async def test_world_keeps_running_without_any_secrets_until_they_are_restored() -> None:
     harness = await running(4)
     saved = [harness.kube.read("Secret", name) for name in harness.kube.names("Secret")]
@@ -383,7 +373,6 @@ async def test_world_keeps_running_without_any_secrets_until_they_are_restored()
     assert len(harness.nodes.chain) == 1
 
 
-@pytest.mark.slow
 async def test_lost_identities_are_replaced_one_validator_at_a_time() -> None:
     harness = await running(4)
     before = [member.peer_id for member in harness.nodes.chain[-1].members]
@@ -476,7 +465,6 @@ async def rotated_away(harness: Harness, *keys: str) -> Harness:
     return before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("pods", few_of(["run on", "restart"]))
 async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_restored(pods: str) -> None:
     harness = await running(2)
@@ -531,7 +519,6 @@ async def with_rotated_governance() -> Harness:
     return harness
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["its Secret is deleted", "etcd is set back"])
 async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how: str) -> None:
     harness, before = await with_rotated_governance(), await running(2)
@@ -558,7 +545,6 @@ async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how
     )
 
 
-@pytest.mark.slow
 async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported() -> None:
     harness = await with_rotated_governance()
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]["private.pem"]
@@ -615,7 +601,6 @@ async def test_user_provided_key_is_reported_while_missing_and_then_used() -> No
 # Revocation
 
 
-@pytest.mark.slow
 async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None:
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
@@ -646,7 +631,6 @@ async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None
     assert harness.context.event_counts["KeyRevoked"] == harness.context.event_counts["KeyRotated"] == 1
 
 
-@pytest.mark.slow
 async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cause_no_write() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-reconcile", {"spec": {"holderIdentity": "aurora-0"}})
@@ -670,7 +654,6 @@ async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cau
     assert harness.world["reconcile"]["lastReconcileTime"] == "1970-01-01T00:02:30Z"
 
 
-@pytest.mark.slow
 async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     keys = ("aurora-0", "aurora-governance")
@@ -689,7 +672,6 @@ async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAsser
     assert harness.condition("World", "aurora", "RevocationsConverged") == ("True", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() -> None:
     harness = await running(4)
     name = "aurora-governance"
@@ -712,7 +694,6 @@ async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() ->
     assert harness.condition("MembershipKey", name, "RevocationsConverged") == ("False", "UnknownKey")
 
 
-@pytest.mark.slow
 async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_and_an_etcd_rollback() -> None:
     before, revoked = await running(4), await running(4)
     old = revoked.status("MembershipKey", "aurora-1")["activeKeyId"]
@@ -737,7 +718,6 @@ async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_
     assert states(without_statuses, "aurora-1") == {1: "Revoked", 2: "Active"}
 
 
-@pytest.mark.slow
 async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
     harness = await running(2)
     harness.kube.forbidden = ["apply ConfigMap aurora-membership"]
@@ -765,7 +745,6 @@ async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) ->
     assert harness.world.get("revocations", []) == []
 
 
-@pytest.mark.slow
 async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     other = (await running(1, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")

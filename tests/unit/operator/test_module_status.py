@@ -18,6 +18,9 @@ from tests.unit.operator import fake_nodes
 from tests.unit.operator.test_modules import RECORD, Cluster
 from tests.unit.operator.test_modules import cluster as cluster  # noqa: PLC0414 - a fixture
 
+pytestmark = pytest.mark.quick
+
+
 RULE = FailingRule(trigger="beat", code="trap", place='File "town.py", line 4, in grow', error="KeyError")
 TOWN = ActiveModule(module_id="town", version="one", since_height=7)
 FAILING = dataclasses.replace(TOWN, failing_rules=(RULE,))
@@ -177,6 +180,7 @@ def cause(cluster: Cluster, reason: str) -> None:
             cluster.obstacles["town"] = Deployment(reason=reason, module_id="town")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("reason", "grace_ms"),
     [

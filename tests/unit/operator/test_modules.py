@@ -343,7 +343,6 @@ async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_delet
     assert (len(cluster.harness.events("DeactivationPending")), cluster.objects()) == (1, [RECORD])
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_map(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
@@ -402,7 +401,6 @@ async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cl
         await cluster.once()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster: Cluster, before: bool) -> None:
     for write in range(1, 100):

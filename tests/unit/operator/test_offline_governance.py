@@ -1,8 +1,4 @@
-"""Tests of governance with offline keys: drafts wait in a ConfigMap for two of three signatures.
-
-Most of these tests are slow. ``make test`` covers the same behavior on the supervisor, where drafts wait in a
-directory.
-"""
+"""Tests of governance with offline keys: drafts wait in a ConfigMap for two of three signatures."""
 
 from __future__ import annotations
 
@@ -116,7 +112,6 @@ async def with_pending_scale_up() -> Harness:
     return harness
 
 
-@pytest.mark.slow
 async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None:
     harness = await with_pending_scale_up()
     assert len(harness.members) == 1
@@ -135,7 +130,6 @@ async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssertion) -> None:
     harness = await running()
     revoked = [{"keyId": EVE.key_id, "reason": "stolen"}]
@@ -155,7 +149,6 @@ async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssert
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])
 
 
-@pytest.mark.slow
 async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(monkeypatch: pytest.MonkeyPatch) -> None:
     async def sign_drafts() -> None:
         await harness.settle()
@@ -184,7 +177,6 @@ async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(m
     assert "aurora-0-g2" not in harness.kube.names("Secret")
 
 
-@pytest.mark.slow
 async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signature() -> None:
     harness = await with_pending_scale_up()
     current = harness.nodes.chain[-1]
@@ -204,7 +196,6 @@ async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signatu
     assert all(EVE.key_id in node.revoked for node in harness.nodes.nodes.values())
 
 
-@pytest.mark.slow
 async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_a_draft() -> None:
     harness = await with_pending_scale_up()
     ((name, draft),) = waiting(harness).items()
@@ -226,7 +217,6 @@ async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_
     assert [lack.count for lack in waiting(harness)[name].lacks()] == [1]
 
 
-@pytest.mark.slow
 async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
     harness = await with_pending_scale_up()
     await harness.edit(validators={"replicas": 1})
@@ -237,7 +227,6 @@ async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures() -> None:
     harness = await running()
     harness.apply("MembershipKey", "eve", generation=2, publicKey=ZOE.public_key.hex())

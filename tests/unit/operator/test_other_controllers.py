@@ -25,7 +25,6 @@ async def count_starts(harness: Harness) -> int:
     return len(harness.nodes.restarts) - before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("kind", "name", "pods"), [("World", "aurora", 2), ("Validator", "aurora-0", 1)])
 async def test_only_a_new_value_of_the_annotation_restarts_pods(kind: str, name: str, pods: int) -> None:
     harness = await running(1)
@@ -35,7 +34,6 @@ async def test_only_a_new_value_of_the_annotation_restarts_pods(kind: str, name:
         assert await count_starts(harness) == expected, value
 
 
-@pytest.mark.slow
 async def test_restart_is_completed_although_its_annotation_is_removed_early() -> None:
     harness = await running(2)
     annotate(harness, "World", "aurora", **{RESTARTED_AT: "1"})
@@ -83,7 +81,6 @@ async def edit(harness: Harness, **spec: Any) -> int:
     return int(harness.kube.read("Deployment", GATEWAY)["spec"]["replicas"])
 
 
-@pytest.mark.slow
 async def test_gateways_of_a_world_without_a_count_are_scaled_by_others() -> None:
     harness = await running(1)
     assert await scale(harness, 3) == 3

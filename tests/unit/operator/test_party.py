@@ -181,6 +181,7 @@ async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_
     assert (harness.world["phase"], waiting(harness)) == ("Ready", {})
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("join", "field"),
     [(None, "spec.join: "), ({}, "spec.join.genesisHash: "), ({"genesisHash": "ab" * 32}, "spec.join.genesisHash.")],
@@ -220,7 +221,6 @@ async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party() -> None:
 # A running party
 
 
-@pytest.mark.slow
 async def test_status_reports_all_parties_and_the_local_validators(text_snapshot: SnapshotAssertion) -> None:
     harness = await founder()
     counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
@@ -240,7 +240,6 @@ async def test_status_reports_all_parties_and_the_local_validators(text_snapshot
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
-@pytest.mark.slow
 async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
     harness = await running_party(1)
     harness.nodes.commit()
@@ -272,7 +271,6 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
 
 
-@pytest.mark.slow
 async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
     harness = await running_party(1)
     assert "passes" not in config(harness, "settings.json")
@@ -298,7 +296,6 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
     assert {row["present"] for row in harness.world["parties"]} == {0}
 
 
-@pytest.mark.slow
 async def test_party_is_not_done_with_its_own_changes_until_the_others_have_signed_them() -> None:
     harness = await running_party(1)
     harness.apply("Validator", "aurora-0", weight=2)
@@ -314,6 +311,7 @@ async def test_party_is_not_done_with_its_own_changes_until_the_others_have_sign
     assert (harness.member_keys("aurora-0"), len(harness.events("KeyRotated"))) == ([1, 2], 1)
 
 
+@pytest.mark.quick
 async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -341,7 +339,6 @@ async def party_of_version(version: int) -> Harness:
     return harness
 
 
-@pytest.mark.slow
 async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
     harness = await party_of_version(4)
     await harness.edit(governance={"rules": 5})
@@ -354,7 +351,6 @@ async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
     assert waiting(harness) == {}
 
 
-@pytest.mark.slow
 async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_it() -> None:
     harness = await party_of_version(4)
     harness.nodes.propose(UPGRADE, "ada", "bob")
@@ -367,7 +363,6 @@ async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_
     assert [(item.rules, item.governance_threshold) for item in harness.nodes.chain] == [(0, 3), (5, 3)]
 
 
-@pytest.mark.slow
 async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> None:
     harness = await party_of_version(4)
     harness.nodes.propose(UPGRADE, "ada")
@@ -414,6 +409,7 @@ async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> N
     assert "until it is admitted" in world_message(harness, "RevocationsConverged")
 
 
+@pytest.mark.quick
 async def test_new_party_votes_once_its_card_is_admitted() -> None:
     harness = await unadmitted_party()
     assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
@@ -425,7 +421,6 @@ async def test_new_party_votes_once_its_card_is_admitted() -> None:
     assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("Ready", "5/5")
 
 
-@pytest.mark.slow
 async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -441,7 +436,6 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
     assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
 
 
-@pytest.mark.slow
 async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
     harness = await running_party(1)
     await harness.edit({"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
@@ -469,7 +463,6 @@ async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party()
     assert (harness.world["phase"], harness.kube.names("PodDisruptionBudget")) == ("Ready", [])
 
 
-@pytest.mark.slow
 async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -537,7 +530,6 @@ async def scale_up_and_back(replicas: int) -> Harness:
     return harness
 
 
-@pytest.mark.slow
 async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires() -> None:
     harness = await scale_up_and_back(2)
     assert harness.condition("World", "aurora", "Degraded") == ("True", "DraftOutdated")
@@ -552,7 +544,6 @@ async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires() -> Non
     assert "aurora-1-g1" not in harness.kube.names("Secret")
 
 
-@pytest.mark.slow
 async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation() -> None:
     harness = await scale_up_and_back(3)
     (scale_up,) = waiting(harness).values()
@@ -574,7 +565,6 @@ async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation()
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-@pytest.mark.slow
 async def test_party_that_names_another_governance_key_is_told_to_revert() -> None:
     harness = await running_party(1)
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")

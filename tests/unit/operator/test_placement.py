@@ -18,6 +18,9 @@ from tests.unit.operator.fake_kube import FakeKube
 from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.parties import founder
 
+pytestmark = pytest.mark.quick
+
+
 TAINT = "kubectl taint node d node.kubernetes.io/out-of-service=nodeshutdown:NoExecute"
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 
+import pytest
+
 from agentworld_control.tickets import TicketKey
 from agentworld_operator.errors import KubernetesError
 from agentworld_operator.reconcile.cluster_issuer import KEY_SET_PATH, REFRESH_INTERVAL_MS, ClusterIssuer
@@ -87,6 +89,7 @@ async def test_the_keys_of_the_cluster_follow_a_rollover_and_outlast_an_outage_a
     assert restarted.key_set_of("https://login.example.com", players) == ""
 
 
+@pytest.mark.quick
 async def test_the_cluster_and_other_issuers_each_get_their_keys_or_their_route():
     harness, authority = await running(1, **with_players({})), Authority()
     serve_issuer(harness, "old")

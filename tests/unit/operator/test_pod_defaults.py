@@ -57,7 +57,6 @@ def test_every_pod_gets_the_default_pull_secret_unless_the_world_names_one(monke
     assert [pull_secrets_of(pod) for pod in node_pods(image={"pullSecrets": [{"name": "own"}]})] == [["own"]] * 2
 
 
-@pytest.mark.slow
 async def test_new_defaults_restart_no_running_pod(monkeypatch: pytest.MonkeyPatch) -> None:
     harness = Harness()
     with monkeypatch.context() as patch:
@@ -69,7 +68,6 @@ async def test_new_defaults_restart_no_running_pod(monkeypatch: pytest.MonkeyPat
     assert harness.uids() == before
 
 
-@pytest.mark.slow
 async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_secret() -> None:
     harness = Harness()
     harness.nodes.image_missing = True
@@ -81,7 +79,6 @@ async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_se
     assert "(registry) must exist in namespace default" in harness.message("World", "aurora", "Degraded")
 
 
-@pytest.mark.slow
 async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_secret() -> None:
     harness = await running(1, gateway={"replicas": 0})
     harness.nodes.bad_images.append("private:2")
@@ -91,7 +88,6 @@ async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_se
     assert pull_secrets_of(harness.kube.read("Pod", "aurora-0.canary")) == ["registry"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("policy", ["LimitRange", "quota scope"])
 async def test_build_runs_under_a_policy_that_admits_only_pods_like_the_nodes(
     cluster: Cluster,  # noqa: F811
@@ -119,7 +115,6 @@ async def test_build_runs_under_a_policy_that_admits_only_pods_like_the_nodes(
     assert cluster.active == {"town": "one"}
 
 
-@pytest.mark.slow
 async def test_build_that_waits_for_its_pod_on_a_dead_node_gets_advice(cluster: Cluster) -> None:  # noqa: F811
     cluster.pod_status = {"phase": "Running"}
     await cluster.once()

@@ -32,6 +32,8 @@ from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.operating import KEY, create_controller, operating, reconciled, time_passing
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
     assert settings_from({}) == Settings()

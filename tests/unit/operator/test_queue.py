@@ -165,7 +165,6 @@ async def test_stall_time_counts_from_the_last_completed_key_and_not_from_the_ol
         assert queue.stalled() == 600
 
 
-@pytest.mark.slow
 async def test_hanging_key_counts_as_stalled_only_once_it_is_added_again() -> None:
     clock, begun = Clock(), asyncio.Event()
 

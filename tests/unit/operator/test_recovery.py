@@ -130,6 +130,7 @@ async def test_if_missing_create_waits_for_an_unreadable_bucket_and_rarely_asks(
     assert condition(harness, "Initialized")[0] == "True"
 
 
+@pytest.mark.quick
 async def test_decryption_key_is_needed_only_for_a_restore_which_its_arrival_triggers(buckets: Buckets) -> None:
     first, second = empty_cluster(), empty_cluster()
     for harness in (first, second):
@@ -161,7 +162,6 @@ async def test_world_that_waits_for_a_module_reads_its_bucket_once(listings: Lis
     assert (condition(harness, "Ready"), listings.count) == (("False", "InvalidGenesis"), 1)
 
 
-@pytest.mark.slow
 async def test_several_worlds_are_listed_until_the_genesis_hash_selects_one(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     wanted = buckets.fill("old", before, ("", 9))
@@ -267,7 +267,6 @@ async def start_without_reaching_the_bucket(listings: Listings) -> Harness:
     return harness
 
 
-@pytest.mark.slow
 async def test_unchecked_bucket_stays_visible_and_names_the_setting(
     listings: Listings, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -292,6 +291,7 @@ async def test_unchecked_bucket_stays_visible_and_names_the_setting(
     assert condition(harness, "Degraded")[0] == "False"
 
 
+@pytest.mark.quick
 async def test_nodes_make_the_check_that_the_operator_cannot_make(listings: Listings) -> None:
     unchecked = await start_without_reaching_the_bucket(listings)
     for found, reason in (((), "AsExpected"), (("ab" * 32,), "FormerWorld")):
@@ -429,7 +429,6 @@ async def test_declaration_adopts_the_retained_volumes(listings: Listings, *, is
     assert listings.count == (0 if is_pinned else 1), "without a hash, the bucket may hold the world that was meant"
 
 
-@pytest.mark.slow
 async def test_declared_adoption_completes_after_a_crash_at_any_write() -> None:
     harness, genesis_hash = await deleted_world()
     before = data(harness)
@@ -554,6 +553,7 @@ async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_
     assert data(harness) == before, "the nodes may have started and signed a block while no operator ran"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     "change",
     [

@@ -12,6 +12,8 @@ from agentworld_operator.agent_keys import reconcile
 from agentworld_operator.reconcile import governed
 from tests.unit.operator.harness import running
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.mark.parametrize("is_predecessor", [True, False])
 async def test_agent_keys_use_only_the_ledger_of_their_own_world(

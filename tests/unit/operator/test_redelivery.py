@@ -35,7 +35,6 @@ def edit_row(harness: Harness, **fields: object) -> None:
     harness.kube.merge("World", "aurora", {"status": {"replay": rows}})
 
 
-@pytest.mark.slow
 async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval() -> None:
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = 2_000  # the time of a replay may be later than the start of its reconcile
@@ -56,7 +55,6 @@ async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval(
     assert harness.now_ms - first >= 2 * 60_000
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("shown", [None, 0, -7 * 24 * HOUR_MS, HOUR_MS])
 async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: int | None) -> None:
     """The status is deleted, set to time zero, restored from a week ago, or written by a clock an hour ahead."""
@@ -75,7 +73,6 @@ async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: i
     assert harness.world["deadLetters"] == 1
 
 
-@pytest.mark.slow
 async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
@@ -86,7 +83,6 @@ async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
     assert len(harness.nodes.commands) == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("ahead", [HOUR_MS, -HOUR_MS])
 async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead: int) -> None:
     harness = await with_letters(5, maxPerRun=2)
@@ -167,7 +163,6 @@ async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unre
     assert harness.outcome.requeue_seconds == 3
 
 
-@pytest.mark.slow
 async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
     harness = await with_letters(5, replicas=4, suspend=True)
     harness.nodes.alerts = {"aurora-3": letters(2)}
@@ -178,7 +173,6 @@ async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None
     assert harness.world["deadLetters"] == 0
 
 
-@pytest.mark.slow
 async def test_sixteen_validators_get_equal_replay_shares_regardless_of_backlog() -> None:
     harness = await running(16)
     harness.apply("World", "aurora", replay={"interval": "5s", "maxPerRun": 2})

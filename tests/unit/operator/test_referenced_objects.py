@@ -57,7 +57,6 @@ async def test_the_secret_of_a_signing_key_is_followed() -> None:
     assert await harness.needs_reconcile()
 
 
-@pytest.mark.slow
 async def test_a_users_network_identity_is_used_and_follows_its_secret() -> None:
     harness, first, replacement = Harness(), generate(), generate()
     harness.kube.put(secret("mine", identity_pem=first.pem()))

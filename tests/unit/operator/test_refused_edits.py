@@ -18,6 +18,9 @@ from agentworld_operator.reconcile.last_valid import read_active_world
 from agentworld_operator.reconcile.report import report_failure
 from tests.unit.operator.harness import Harness, running
 
+pytestmark = pytest.mark.quick
+
+
 WORLD, RECORD = ("World", "aurora"), "aurora.manifests"
 TYPO = {"backup": {"recipients": ["age1pl6z54s6m67jfs8ht3nkl6r40ca2qc3l8g8hftmvp5aesr48kpks455zxq"]}}
 _VARIABLE = {"name": "PASSWORD", "valueFrom": {"secretKeyRef": {"name": "nowhere", "key": "entry"}}}
@@ -34,6 +37,7 @@ async def assert_pod_returns(harness: Harness) -> None:
     assert harness.world["validators"]["summary"] == "1/1"
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("key", "spec", "named"),
     [
@@ -81,6 +85,7 @@ async def test_template_is_applied_once_its_secret_exists() -> None:
     assert "nowhere" in json.dumps(harness.kube.read("Pod", "aurora-0"))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mistake", [TYPO, {"validators": {"replicas": 0}}])
 async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake: dict[str, Any]) -> None:
     harness = await running(1)
@@ -147,6 +152,7 @@ async def test_deleted_governance_key_stays_active_while_the_world_lists_it() ->
     assert "second-g1" in harness.kube.names("Secret")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["deleted", "damaged", "forbidden"])
 async def test_fault_of_the_record_stops_no_repair(fault: str) -> None:
     harness = await running(1)

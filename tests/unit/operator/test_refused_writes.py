@@ -81,7 +81,6 @@ async def test_a_draft_that_cannot_be_stored_is_not_built_again_in_every_reconci
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-@pytest.mark.slow
 async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum_to_approve_it() -> None:
     harness = await running(4)
     harness.kube.put(secret("mine", identity_pem=Ed25519Signer(b"i" * 32).pem()))
@@ -162,7 +161,6 @@ async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped() -> None
     assert (harness.world["phase"], harness.status("Validator", "aurora-0")["phase"]) == ("Hibernated", "Suspended")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("verb", "condition"), [("update", "Degraded"), ("delete", "Progressing")])
 async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb: str, condition: str) -> None:
     harness = await running(4)

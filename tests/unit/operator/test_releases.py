@@ -146,6 +146,7 @@ async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_hold
     assert harness.condition("World", "aurora", "Degraded")[1] != REQUIRED
 
 
+@pytest.mark.quick
 async def test_no_new_node_starts_beside_unsupported_ones() -> None:
     harness = await upgraded("0.6.0")
     harness.kube.remove("Pod", "aurora-1")

@@ -211,7 +211,6 @@ async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(bucket
     assert "heavy" not in harness.kube.names("Validator")
 
 
-@pytest.mark.slow
 async def test_standalone_validator_is_restored_with_its_weight_from_the_directory(buckets: Buckets) -> None:
     before = await running(2, backup=BACKUP)
     before.apply("Validator", "extra", world="aurora", weight=2)
@@ -267,7 +266,6 @@ async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed
     assert found.warnings[0] == text_snapshot
 
 
-@pytest.mark.slow
 async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(
     buckets: Buckets, text_snapshot: SnapshotAssertion
 ) -> None:

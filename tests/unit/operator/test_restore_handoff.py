@@ -46,7 +46,6 @@ async def restored(replicas: int = 2, *, height: int = 411) -> tuple[Harness, Re
     return after, found
 
 
-@pytest.mark.slow
 async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     harness, found = await restored()
     harness.apply("World", "aurora", validators={"replicas": 2}, storage=STORE, backup=BACKUP)
@@ -65,7 +64,6 @@ async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     assert kept.identities["aurora-1"].seed == found.kept.identities["aurora-1"].seed
 
 
-@pytest.mark.slow
 async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_one() -> None:
     harness, _ = await restored()
     old, new = STORE["objectStore"], {**STORE["objectStore"], "prefix": "since-411"}
@@ -76,7 +74,6 @@ async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_on
     assert (told["restored"], told["storage"]["objectStore"]) == (restore, new)
 
 
-@pytest.mark.slow
 async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
     harness, found = await restored()
     past = RestoreSpec(from_=read_spec(ObjectStoreSpec, STORE["objectStore"]), height=411)
@@ -98,7 +95,6 @@ async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot:
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 @pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
 async def test_restore_completes_after_a_crash_at_any_write(*, before: bool, stride: int) -> None:
@@ -129,7 +125,6 @@ async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_membership_is_not_reconciled_until_the_nodes_have_restored_the_blocks() -> None:
     """The nodes start from the genesis, whose membership directory has since been superseded."""
     before = await rotated(2)

@@ -38,7 +38,6 @@ async def start_members(harness: Harness) -> None:
     harness.nodes.slow_sync = []
 
 
-@pytest.mark.slow
 async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pytest.MonkeyPatch) -> None:
     before, harness, _, _ = await lost_world(4)
     Buckets(monkeypatch).fill("old", before, ("", 6))
@@ -52,7 +51,6 @@ async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pyt
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
     before, harness, _, _ = await lost_world(4)
     before.apply("Validator", "aurora-3", roles=["validator", "storage", "gateway"])
@@ -64,7 +62,6 @@ async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypat
     assert "gateway" in harness.kube.read("Validator", "aurora-3")["spec"]["roles"]
 
 
-@pytest.mark.slow
 async def test_a_local_restore_starts_the_members_beyond_the_replicas(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -28,7 +28,7 @@ from tests.unit.operator.harness import Harness, running
 from tests.unit.operator.test_key_backup import PERSON, decrypted_backup
 from tests.unit.operator.test_restore_forgery import GOVERNANCE, manifest
 
-pytestmark = pytest.mark.real_time  # The object store uses its own threads.
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 class Backup:

@@ -58,6 +58,7 @@ async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
     assert len(harness.events("FormerWorldAdopted")) == 1
 
 
+@pytest.mark.quick
 async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(
     buckets: Buckets, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -99,7 +100,6 @@ async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Bucke
     assert "restored" not in settings(harness)
 
 
-@pytest.mark.slow
 async def test_restore_source_and_height_stay_in_the_node_settings(buckets: Buckets) -> None:
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
@@ -172,6 +172,7 @@ async def test_impossible_restore_is_refused_with_an_explanation(
     assert mentioning(await refusal(harness), f"{field}: ") == text_snapshot
 
 
+@pytest.mark.quick
 async def test_restore_proceeds_once_the_bucket_secret_exists(
     buckets: Buckets, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -201,7 +202,6 @@ PRIVATE = generate()
 MISSING = {"moduleId": "counter", "version": "1.0.0", "artifact": {"blob": "ab" * 32}}
 
 
-@pytest.mark.slow
 async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets: Buckets) -> None:
     before = await running(2, backup=BACKUP)
     put_secret(before, "extra-net", {"identity.pem": PRIVATE.pem().decode()})
@@ -219,7 +219,6 @@ async def test_standalone_validators_are_restored_with_their_identity_secrets(bu
     }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 async def test_restore_completes_after_an_operator_crash(buckets: Buckets, *, before: bool) -> None:
     lost, calm, _, genesis = await lost_world(4)
@@ -245,7 +244,6 @@ def apply_rekey(harness: Harness) -> None:
     harness.nodes.height += 1
 
 
-@pytest.mark.slow
 async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
@@ -272,6 +270,7 @@ async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -
     assert len(harness.nodes.chain) == 2, "nothing has to be changed afterwards"
 
 
+@pytest.mark.quick
 async def test_user_provided_governance_key_signs_the_rekey_automatically(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
@@ -288,7 +287,6 @@ async def test_user_provided_governance_key_signs_the_rekey_automatically(bucket
     assert "aurora-restored" not in harness.kube.names("Secret")
 
 
-@pytest.mark.slow
 async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets: Buckets) -> None:
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))

@@ -12,6 +12,8 @@ from agentworld_operator.plan.pod_state import main_container
 from agentworld_operator.resources.objects import REQUESTED_IMAGE, TEMPLATE_HASH, Object, annotation
 from tests.unit.operator.harness import Harness, running
 
+pytestmark = pytest.mark.quick
+
 
 def rewrite_images(harness: Harness, image: str) -> None:
     """Make it look as if admission had replaced the image of the validator and of the gateways' Deployment."""

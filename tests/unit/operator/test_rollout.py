@@ -85,7 +85,6 @@ def gateway(harness: Harness) -> str:
     return str(harness.kube.read("Pod", "aurora-gateway-0")["spec"]["containers"][0]["image"])
 
 
-@pytest.mark.slow
 async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last() -> None:
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "aurora-1"}})
@@ -108,7 +107,6 @@ EDITS: dict[str, dict[str, Any]] = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
 async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -> None:
     harness = await running(1)
@@ -118,7 +116,6 @@ async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -
     assert progress(harness) == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_user_provided_identity_replaces_only_that_validator() -> None:
     harness = await running(4)
     mine = Ed25519Signer(b"i" * 32)
@@ -131,7 +128,6 @@ async def test_user_provided_identity_replaces_only_that_validator() -> None:
     assert progress(harness) == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.bad_images = ["node:2"]
@@ -157,7 +153,6 @@ async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
     assert images(harness) == ["node:1"] * 4
 
 
-@pytest.mark.slow
 async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
@@ -168,7 +163,6 @@ async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
     await watch.until(lambda: watch.replaced)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_refused", [False, True], ids=["unready", "rejected"])
 async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused: bool) -> None:
     harness = await running(4)
@@ -187,7 +181,6 @@ async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused:
     assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-2"], 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 2, 3])
 async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) -> None:
     harness = await running(replicas)
@@ -196,7 +189,6 @@ async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) 
     assert (watch.replaced, watch.fewest) == ([*NAMES[1:replicas], "aurora-0"], replicas - 1)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(4))
 async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> None:
     harness = await running(4)
@@ -208,7 +200,6 @@ async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> 
     assert images(harness) == ["node:2"] * 4
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("before", [True, False])
 @pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
 async def test_rollout_completes_after_a_crash_at_any_write(before: bool, stride: int) -> None:
@@ -254,7 +245,6 @@ async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot:
     assert text == text_snapshot
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("strategy", "says", "free"),
     [
@@ -294,7 +284,6 @@ async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> No
     assert (gateway(harness), progress(harness)[1]) == ("node:2", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_new_default_image_waits_for_a_rollout_slot() -> None:
     harness = await running(2)
     upgrade_without_a_free_slot(harness)
@@ -315,7 +304,6 @@ async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_no
     assert (watch.replaced, gateway(harness), harness.context.turns.taken) == ([], "node:2", [])
 
 
-@pytest.mark.slow
 async def test_spec_edit_does_not_wait_for_a_rollout_slot() -> None:
     harness = await running(1)
     upgrade_without_a_free_slot(harness)
@@ -354,7 +342,6 @@ async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> 
     assert watch.replaced == [], "only the default image differs, and it is the turn of others"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("replicas", "waits"), [(4, True), (7, False)])
 async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_all_others(
     *, replicas: int, waits: bool, text_snapshot: SnapshotAssertion
@@ -386,7 +373,6 @@ async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot() -> N
     assert all(harness.context.turns.take(name, now_ms=harness.now_ms) for name in "abc")
 
 
-@pytest.mark.slow
 async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other(
     text_snapshot: SnapshotAssertion,
 ) -> None:
@@ -407,7 +393,6 @@ def cordon(harness: Harness, *names: str) -> None:
         harness.nodes.lost_machines[uid] = timestamp(harness.now_ms)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, text_snapshot: SnapshotAssertion) -> None:
     harness = await running(replicas)
@@ -424,7 +409,6 @@ async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, te
     assert not [name for name in harness.kube.names("Pod") if name.endswith("canary")]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_bad_image_replaces_no_validator_even_without_a_gateway(
     replicas: int, text_snapshot: SnapshotAssertion
@@ -441,7 +425,6 @@ async def test_bad_image_replaces_no_validator_even_without_a_gateway(
     assert (sorted(watch.replaced), progress(harness)[1]) == (NAMES[:replicas], "AsExpected")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replicas", [1, 4])
 async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(
     replicas: int, text_snapshot: SnapshotAssertion
@@ -463,7 +446,6 @@ async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_
     assert progress(harness)[1] == "AsExpected"
 
 
-@pytest.mark.slow
 async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
@@ -476,7 +458,6 @@ async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapsho
     assert watch.fewest == 3
 
 
-@pytest.mark.slow
 async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() -> None:
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3", "aurora-4"]
@@ -489,7 +470,6 @@ async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() ->
     assert (watch.fewest, progress(harness)[1]) == (3, "AsExpected")
 
 
-@pytest.mark.slow
 async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
@@ -514,7 +494,6 @@ async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
 
 
-@pytest.mark.slow
 async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() -> None:
     harness = await running(4)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -535,7 +514,6 @@ async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() 
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validator() -> None:
     harness = await running(4, gateway={"replicas": 0})
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -552,7 +530,6 @@ async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validato
     assert (len(harness.nodes.nodes), watch.replaced) == (4, ["aurora-1"])
 
 
-@pytest.mark.slow
 async def test_replacing_the_only_validator_reports_a_lost_quorum_only_after_the_deadline() -> None:
     harness = await running(1)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})

@@ -9,6 +9,9 @@ from agentworld_core.planning.rollout import RolloutTurns
 from tests.unit.operator.harness import Harness, mentioning, running
 from tests.unit.operator.test_rollout import cordon, upgrade
 
+pytestmark = pytest.mark.quick
+
+
 MINUTE_MS = 60_000
 
 

@@ -115,7 +115,6 @@ async def test_validators_reach_the_api_server_only_at_its_configured_addresses(
     assert [rule for rule in rules if tcp(443)[0] in rule["ports"]] == [{"to": [peer], "ports": tcp(443) + tcp(6443)}]
 
 
-@pytest.mark.slow
 async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(2)
     sink = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager"}}}

@@ -43,7 +43,6 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
 
 
-@pytest.mark.slow
 async def test_progress_extends_the_deadline_of_a_start(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

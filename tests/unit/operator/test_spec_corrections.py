@@ -17,7 +17,6 @@ def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
     assert claim["spec"].get("storageClassName") == storage.get("storageClassName")
 
 
-@pytest.mark.slow
 async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> None:
     wrong = {"size": "900Ti", "storageClassName": "fats"}
     harness = Harness()
@@ -105,7 +104,6 @@ def open_ports(harness: Harness) -> set[int]:
     return {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
 
 
-@pytest.mark.slow
 async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
     harness = await running(2)
     await harness.edit(network={"port": 5001}, updateStrategy={"type": "OnDelete"})
@@ -123,7 +121,6 @@ async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
     assert open_ports(harness) == {5001, 8080, 8081}
 
 
-@pytest.mark.slow
 async def test_world_moves_to_another_storage_class_by_replacing_its_validators() -> None:
     harness = await running(2)
     fast = [f"fast-{n}" for n in range(3)]
@@ -136,6 +133,7 @@ async def test_world_moves_to_another_storage_class_by_replacing_its_validators(
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
+@pytest.mark.quick
 async def test_terminating_pod_is_reported_with_its_machine(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(2)
     pod = harness.kube.objects["Pod", "default", "aurora-1"]

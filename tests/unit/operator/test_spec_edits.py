@@ -88,7 +88,6 @@ def objects_of(plan: Topology, **recorded: Any) -> list[Object]:
 
 
 @pytest.mark.parametrize("section", [name for name in fields_of(WorldSpec) if name not in TESTED_ELSEWHERE])
-@pytest.mark.slow
 def test_edit_of_any_field_changes_an_object_or_is_reported_as_ineffective(section: str) -> None:
     def edited(value: Any) -> Topology:
         observers = {"replicas": 1} | (value if section == "observers" else {})

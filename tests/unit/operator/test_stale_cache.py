@@ -110,7 +110,6 @@ async def test_no_volume_is_deleted_for_a_policy_that_changed_before_an_unseen_d
     assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_lost_a_pod", [True, False])
 async def test_the_next_pod_of_a_roll_is_not_deleted_while_another_one_is_unready(has_lost_a_pod: bool) -> None:
     harness = await running(4)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from agentworld_client.nodes.status import AlertsState, LastAlert, NodeStatus
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.codec import encode
@@ -47,7 +45,6 @@ def revocation(number: int) -> Revocation:
     )
 
 
-@pytest.mark.slow
 def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
     last = [LastAlert(node_id=f"n{number}", code="disk_full", raised_ms=number * 1000) for number in range(600)]
     topology = plan_world(world(), (), ())

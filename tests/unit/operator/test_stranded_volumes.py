@@ -19,6 +19,9 @@ from agentworld_util.clock import timestamp
 from tests.unit.operator.harness import Harness, mentioning, running
 from tests.unit.operator.test_lost_blocks import with_blocks
 
+pytestmark = pytest.mark.quick
+
+
 TAINT = {"key": "team", "value": "a", "effect": "NoSchedule"}
 POD, VOLUME_PROBE, ROOM_PROBE = "aurora-3", "aurora-3.volume.canary", "aurora-3.room.canary"
 
@@ -72,6 +75,7 @@ async def test_stranded_volumes_are_kept_without_a_quorum_until_the_user_deletes
     assert harness.condition("World", "aurora", "QuorumAvailable") == ("True", "AsExpected")
 
 
+@pytest.mark.slow
 async def test_deleting_the_volume_of_the_only_validator_is_never_suggested(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(1)
     harness.nodes.commit(18)

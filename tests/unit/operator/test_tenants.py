@@ -208,7 +208,6 @@ async def test_polling_one_world_does_not_stop_the_polling_of_others(
         await eventually(lambda: "pond" in polled and polled.count("aurora") > 5, what="more polls", pause=1)
 
 
-@pytest.mark.slow
 async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
     harness = await running(1)
     resources = [("World", "aurora"), ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")]
@@ -245,7 +244,6 @@ async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds()
     assert "left-behind" not in harness.kube.names("Secret")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("refused", ["Validator", "MembershipKey", "annotation"])
 async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused: str) -> None:
     harness = await running(1)

@@ -42,7 +42,6 @@ async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_sna
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-@pytest.mark.slow
 async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
     harness = await running(1)
     harness.apply("Validator", "hand", world="aurora", validatorId="right-hand")
@@ -78,7 +77,6 @@ async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapsho
     assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-0", 1)
 
 
-@pytest.mark.slow
 async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
@@ -113,7 +111,6 @@ async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond()
     assert harness.world["sequencer"]["holder"] == "aurora-1"
 
 
-@pytest.mark.slow
 async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
     harness = await running(2)
     harness.kube.merge("World", "aurora", {"spec": {"paused": True}})
@@ -126,6 +123,7 @@ async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
     assert harness.world["sequencer"]["holder"] == "aurora-1"
 
 
+@pytest.mark.quick
 async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     harness.kube.remove("Secret", "aurora-governance-g1")
@@ -135,7 +133,6 @@ async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: 
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
-@pytest.mark.slow
 async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> None:
     for place in (1, 2, 3):
         harness = await running(2)
@@ -147,7 +144,6 @@ async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> Non
         assert not is_transfer_requested(harness)
 
 
-@pytest.mark.slow
 async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_snapshot: SnapshotAssertion) -> None:
     harness = await running(4)
     edit_lease(harness, holderIdentity="somebody", leaseTransitions=4)

@@ -41,7 +41,6 @@ def is_done(harness: Harness) -> bool:
 BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of(range(4)))
 async def test_restore_completes_despite_stale_lists(seed: int) -> None:
     harness = await pending_restore()
@@ -53,7 +52,6 @@ async def test_restore_completes_despite_stale_lists(seed: int) -> None:
 
 
 @BEGIN
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", few_of(range(4)))
 async def test_rollout_and_restore_complete_despite_watches_that_lag_and_lose_events(
     begin: Callable[[], Awaitable[Harness]], seed: int

@@ -13,6 +13,9 @@ from agentworld_core.manifests.pod_template import VolumeSpec
 from agentworld_operator.plan.volumes import Growth, plan_growth
 from tests.unit.operator.harness import Harness, mentioning, running
 
+pytestmark = pytest.mark.quick
+
+
 NEARLY_FULL = NodeStatus(storage_used_percent=80)
 NO_LIMIT = "storage.size"
 NO_RESIZER = "15Gi"
@@ -131,6 +134,7 @@ async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("True", "VolumeNearlyFull")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("storage", "used_percent", "reason"),
     [({"maxSize": "20Gi"}, 99, "VolumeNearlyFull"), ({"size": "15Gi"}, 10, "VolumeStuck")],

@@ -20,6 +20,9 @@ from agentworld_operator.settings import Settings
 from agentworld_operator.watch_requests import PrepareWatch, WatchRequests
 from tests.unit.operator.test_clients import connection_to, served
 
+pytestmark = pytest.mark.quick
+
+
 FIRST = {"watch": "true", "sendInitialEvents": "true", "resourceVersionMatch": "NotOlderThan"}
 BOOKMARK = {"type": "BOOKMARK", "object": {"metadata": {"resourceVersion": "7"}}}
 

@@ -58,7 +58,6 @@ async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion)
     assert harness.events("QuorumLost") == []
 
 
-@pytest.mark.slow
 async def test_idle_world_causes_no_writes_even_after_an_operator_restart() -> None:
     harness = await running(1)
     before = len(harness.kube.writes)
@@ -69,7 +68,6 @@ async def test_idle_world_causes_no_writes_even_after_an_operator_restart() -> N
     assert harness.kube.writes[before:] == []
 
 
-@pytest.mark.slow
 async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() -> None:
     harness = await running(4)
     stuck = ProgressVerdict(state="Precommits", message="waits for 1 more of 3 precommits: a, b missing", stalled=True)
@@ -102,7 +100,6 @@ async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rol
     assert harness.condition("World", "aurora", "Progressing")[0] == "False"
 
 
-@pytest.mark.slow
 async def test_busy_world_writes_only_one_status_per_ten_seconds() -> None:
     harness = await running(4)
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
@@ -150,7 +147,6 @@ async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(tex
     assert fresh.condition("World", "aurora", "Ready")[0] == "True"
 
 
-@pytest.mark.slow
 async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones() -> None:
     harness = await running(1)
     mine = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
@@ -266,7 +262,6 @@ async def test_hibernation_stops_pods_and_keeps_data() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-@pytest.mark.slow
 async def test_paused_world_is_observed_but_not_changed() -> None:
     harness = await running(4)
     await harness.edit(paused=True)
@@ -479,7 +474,6 @@ async def test_last_known_head_is_kept_while_all_nodes_are_unreachable() -> None
     assert harness.world["phase"] == "QuorumLost"
 
 
-@pytest.mark.slow
 async def test_observers_are_created_scaled_and_removed_with_all_their_objects() -> None:
     harness = await running(1)
     assert "observers" not in harness.world
@@ -513,7 +507,6 @@ async def test_observers_are_created_scaled_and_removed_with_all_their_objects()
     assert "aurora-observer.json" not in harness.kube.read("ConfigMap", "aurora-config")["data"]
 
 
-@pytest.mark.slow
 async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones_are_kept() -> None:
     harness = await running(1)
 
@@ -631,6 +624,7 @@ def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivoca
     return build_evidence(*votes)
 
 
+@pytest.mark.quick
 async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event() -> None:
     harness = await running(4)
     found = voted_twice(harness, "aurora-2")

@@ -194,6 +194,7 @@ async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_defa
     assert (pod_spec(harness, "extra")["nodeSelector"], resources(harness, "extra")) == ({"pool": "own"}, WITH_ONE_CORE)
 
 
+@pytest.mark.quick
 async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped() -> None:
     own = {"resources": {"limits": {"cpu": "3"}}, "nodeSelector": {"pool": "own"}}
     harness = await start(EVERYTHING, validators={"replicas": 4, "template": own})
@@ -212,7 +213,6 @@ async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_
     assert harness.condition("World", "aurora", "FieldsEffective")[0] == "True"
 
 
-@pytest.mark.slow
 @pytest.mark.real_time  # The object store uses its own threads.
 @pytest.mark.parametrize("new_keys", [False, True])
 async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_cluster(

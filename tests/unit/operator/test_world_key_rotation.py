@@ -2,12 +2,8 @@
 
 from __future__ import annotations
 
-import pytest
-
 from agentworld_operator.resources.status import milliseconds_of
 from tests.unit.operator.harness import Harness, running
-
-pytestmark = pytest.mark.slow
 
 DAY_MS = 86_400_000
 NAMES = [f"aurora-{number}" for number in range(4)]

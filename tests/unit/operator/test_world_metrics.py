@@ -13,6 +13,8 @@ from tests.unit.operator.harness import running
 from tests.unit.operator.operating import operating, reconciled
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def samples(operator: Controller, name: str) -> list:
     metrics = OperatorMetrics(operator, Counter()).collect()

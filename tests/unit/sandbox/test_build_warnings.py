@@ -18,8 +18,6 @@ from agentworld_core.errors import InvalidField
 from agentworld_sandbox.scripts import build_script
 from tests.unit.cli.test_cli import invoke
 
-pytestmark = pytest.mark.slow
-
 HEADER = 'from agentworld import *\nstart({"fee": 200, "shelves": [{"size": 1}]}); BEAT = "step.beat"\n'
 
 

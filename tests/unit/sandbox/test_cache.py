@@ -17,6 +17,8 @@ from agentworld_sandbox.cache import MachineCodeCache
 from agentworld_sandbox.engine import Engine
 from tests.unit.sandbox.wat import module, run
 
+pytestmark = pytest.mark.quick
+
 
 def only_file(folder: Path) -> Path:
     (path,) = folder.iterdir()

@@ -22,7 +22,6 @@ def test_the_second_check_of_an_artifact_does_not_read_or_compile_it(sandbox: Wa
     assert count_lines(check) < 100
 
 
-@pytest.mark.slow
 def test_a_refused_artifact_is_refused_again_with_the_same_error(sandbox: WasmSandbox) -> None:
     errors = []
     for _ in range(2):

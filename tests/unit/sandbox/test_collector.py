@@ -8,8 +8,6 @@ import pytest
 from agentworld_core.world.modules.sandbox import CallFailed, CallLimits
 from tests.unit.sandbox.test_scripts import CompiledScript, action
 
-pytestmark = pytest.mark.slow
-
 LIMITS = CallLimits(fuel=10**10, memory_bytes=12 * 2**20, output_bytes=2**18)
 HELPERS = """
 def work(n):

@@ -18,6 +18,9 @@ from agentworld_supervisor.module_files import dependency_files, read_module
 from tests.described import HARBOUR
 from tests.unit.cli.test_cli import invoke
 
+pytestmark = pytest.mark.quick
+
+
 FOLDER = Path(__file__).parents[3] / "examples/modules/typescript"
 CODE = (FOLDER / "purse.wasm").read_bytes()
 MANIFEST = json.loads((FOLDER / "purse.json").read_text())

@@ -92,7 +92,6 @@ def failure_of(tmp_path_factory):
     return run
 
 
-@pytest.mark.slow
 def test_a_failure_text_contains_the_call_stack_and_the_last_row_read(failure_of):
     assert failure_of("bank.stack") == (
         'File "shares.py", line 2, in divide: LookupError: no row '
@@ -101,7 +100,6 @@ def test_a_failure_text_contains_the_call_stack_and_the_last_row_read(failure_of
     assert failure_of("bank.other").endswith("ValueError: two: lines (last row read: rows('offers', 'market')['tea'])")
 
 
-@pytest.mark.slow
 def test_a_truncated_failure_text_keeps_the_line_the_rule_and_the_row(failure_of):
     deep = failure_of("bank.deep")
     assert deep.startswith('File "shares.py", line 2, in divide: LookupError: no row (called from bank.py:8 in descend')
@@ -114,7 +112,6 @@ def test_a_truncated_failure_text_keeps_the_line_the_rule_and_the_row(failure_of
         assert len(text) <= 256
 
 
-@pytest.mark.slow
 def test_a_rule_that_exhausts_its_memory_still_reports_a_memory_error(failure_of, monkeypatch):
     monkeypatch.setattr(scripts, "scaled", lambda size, _fuel: size)  # or the memory would grow with the fuel
     assert "MemoryError" in failure_of("bank.full", compare=False)
@@ -123,7 +120,6 @@ def test_a_rule_that_exhausts_its_memory_still_reports_a_memory_error(failure_of
 STOPS = b"from agentworld import on\n@on('a.b')\ndef rule(state, action):\n    breakpoint()\n    return 7\n"
 
 
-@pytest.mark.slow
 def test_breakpoint_works_in_the_host_interpreter_and_is_rejected_by_the_build(tmp_path, monkeypatch):
     (tmp_path / "stops.py").write_bytes(STOPS)
     stops = []
@@ -177,7 +173,6 @@ def test_the_build_accepts_kinds_that_may_be_valid(imports, statement):
     check_script(imports, statement)
 
 
-@pytest.mark.slow
 def test_the_build_warns_of_a_rule_for_the_scripts_own_event(text_snapshot):
     source = "from agentworld import *\n@on_event({})\ndef rule(state, event):\n    emit('lake.caught')\n"
     for arguments in ("'lake.caught'", "'lake.*'"):

@@ -335,7 +335,6 @@ def test_the_market_refuses_an_invalid_action_and_changes_nothing(
     assert market.books() == before
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(3))
 def test_the_market_conserves_coins_and_goods(seed: int) -> None:
     print(f"seed {seed}")
@@ -391,7 +390,6 @@ def test_the_typescript_purse_pays_only_nearby_agents_and_ranks_the_richest() ->
             ada.act("purse.pay", **payload)
 
 
-@pytest.mark.slow
 def test_the_typescript_purse_finds_the_ten_richest_among_many_agents() -> None:
     world = World([FOLDER / "typescript" / "purse.wasm"])
     bank, *others = world.agents(["bank", *(f"agent-{number:03}" for number in range(100))], 7, 7)

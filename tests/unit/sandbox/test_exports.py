@@ -78,7 +78,6 @@ def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox: WasmSandb
         verdict(check_exports, bytes(mutated), "reduce")
 
 
-@pytest.mark.slow
 def test_the_static_check_accepts_every_mutated_module_that_the_engine_accepts(sandbox: WasmSandbox) -> None:
     """Otherwise the static check could keep a world from using a module that its nodes can run."""
     code, drawn = module(), random.Random(11)

@@ -9,8 +9,6 @@ from agentworld.world import RuleFailed, World
 from agentworld_core.errors import InvalidField
 from agentworld_sandbox.scripts import build_script
 
-pytestmark = pytest.mark.slow
-
 OWN_HELPERS = """\
 from typing import TypedDict, cast
 from agentworld import on

@@ -2,16 +2,12 @@
 
 from pathlib import Path
 
-import pytest
-
 from agentworld.debugging.deployed_code import has_source
 from agentworld.embedded_source import read_files, restore_files
 from agentworld.modules import ScriptSource
 from agentworld_core.world.modules.provenance import have_same_source, is_built_differently
 from agentworld_sandbox import rewrites
 from agentworld_sandbox.scripts import build_script
-
-pytestmark = pytest.mark.slow
 
 SOURCE = b"from agentworld import *\n@on('x.run')\ndef run(state, action):\n    return choice([1, 2])\n"
 NAMES = ("choice", "gauss", "randint", "random", "sample", "sha256", "shuffle", "uniform", "view")

@@ -85,7 +85,6 @@ def test_a_read_and_a_scan_copy_their_answer_and_cost_fuel(sandbox: WasmSandbox)
     assert result.fuel_used > READ_FUEL * 7 // 5
 
 
-@pytest.mark.slow
 def test_random_host_calls_fail_cleanly_or_need_exactly_their_fuel(sandbox: WasmSandbox) -> None:
     choose = random.Random(5)
     kinds = set()
@@ -131,7 +130,6 @@ def test_concurrent_calls_each_read_their_own_world(sandbox: WasmSandbox) -> Non
         assert all(threads.map(reads_own_world, range(1800)))
 
 
-@pytest.mark.slow
 @needs_linux("/proc")
 def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
     """A leaked store would also occupy one of the few instance slots."""

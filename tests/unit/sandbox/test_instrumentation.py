@@ -17,11 +17,7 @@ from tests.unit.sandbox.random_modules import LOCAL_COUNT, assemble, random_func
 from tests.unit.sandbox.wat import LIMITS, module, run, wasm
 
 AMPLE = CallLimits(fuel=100_000_000, memory_bytes=4 * 65536, output_bytes=1024)
-SEEDS = [
-    pytest.param(range(3), id="quick"),
-    pytest.param(range(3, 90), id="slow", marks=pytest.mark.slow),
-    pytest.param(range(90, 2000), id="long", marks=pytest.mark.long),
-]
+SEEDS = [pytest.param(range(90), id="short"), pytest.param(range(90, 2000), id="long", marks=pytest.mark.long)]
 
 
 def outcome(sandbox, code, data=b"", *, limits=AMPLE, **options):
@@ -104,7 +100,6 @@ def test_mutated_modules_get_the_same_verdict_and_result_with_and_without_the_co
     assert len(verdicts) == 2
 
 
-@pytest.mark.slow
 def test_the_random_modules_use_every_allowed_instruction(monkeypatch):
     seen, read = set(), instrumentation._FunctionRewriter._read_instruction
 
@@ -152,7 +147,6 @@ def test_the_long_form_of_a_reference_type_is_a_valid_result(sandbox, results):
     assert outcome(sandbox, longer) == outcome(sandbox, code)
 
 
-@pytest.mark.slow
 def test_a_module_stays_valid_if_its_exports_are_at_the_limits_of_the_validator(sandbox):
     def with_large_types(last_parameter_count):
         names = " ".join(f'(export "{index}")' for index in range(996))
@@ -217,7 +211,6 @@ def test_a_recursion_ends_at_the_specified_depth_before_the_engines_stack_is_ful
     assert caught.value.text.startswith("the calls are nested too deeply")
 
 
-@pytest.mark.slow
 def test_a_recursion_reaches_the_specified_depth_although_the_compiler_keeps_many_values_in_each_frame():
     store = "(i32.store (i32.const {}) (i32.mul (local.get 0) (i32.const {})))"
     stores = " ".join(store.format(4 * index, 1_000_003 + 2 * index) for index in range(300))

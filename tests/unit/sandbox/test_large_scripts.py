@@ -14,8 +14,6 @@ from agentworld_sandbox.images import with_memory
 from agentworld_sandbox.interpreter import load_interpreter
 from tests.work import count_lines
 
-pytestmark = pytest.mark.slow
-
 HEAD = "from agentworld import on\n"
 RULE = '@on("net.go")\ndef go(state, action):\n    return len(TABLE), action.payload\n'
 

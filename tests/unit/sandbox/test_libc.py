@@ -3,8 +3,6 @@
 import subprocess
 import sys
 
-import pytest
-
 # At exit, Python clears the modules that are still referenced, in the reverse order of their imports.
 PROGRAM = """
 import os, sys, wasmtime
@@ -13,7 +11,6 @@ sys.kept, os.kept = (os, wasmtime._ffi), load_function("exp")
 """
 
 
-@pytest.mark.slow
 def test_a_program_that_keeps_a_function_until_its_exit_prints_no_traceback():
     result = subprocess.run([sys.executable, "-c", PROGRAM], capture_output=True, text=True, check=False)
     assert (result.returncode, result.stderr) == (0, "")

@@ -9,8 +9,6 @@ from agentworld.testing import call
 from agentworld_core.codec import decode_value, encode_value
 from agentworld_sandbox import scripts
 
-pytestmark = pytest.mark.slow
-
 DICT_OPERATIONS = [
     "table.clear()",
     "table.update(d=4), table.clear(), len(table), table.setdefault('e', 5)",

@@ -15,6 +15,9 @@ from agentworld_sandbox import WasmSandbox, engine
 from tests.unit.sandbox.test_instrumentation import recursion
 from tests.unit.sandbox.wat import LIMITS, module, run, wasm
 
+pytestmark = pytest.mark.quick
+
+
 BOTH_METERS = pytest.mark.parametrize("instrumented", [True, False], ids=["version 6", "version 5"])
 PRELUDE = """
 import ctypes, dataclasses, resource, sys, threading

@@ -12,8 +12,6 @@ from agentworld_core.world.state import StateDraft
 from agentworld_core.world.tree import Tree
 from agentworld_sandbox import scripts
 
-pytestmark = pytest.mark.slow
-
 FUEL = 2_000_000
 SCRIPT = b"""\
 import statistics

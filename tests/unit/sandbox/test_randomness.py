@@ -17,8 +17,6 @@ from agentworld_core.codec import decode_value, encode_value
 from agentworld_core.errors import InvalidField
 from agentworld_sandbox import scripts
 
-pytestmark = pytest.mark.slow
-
 SOURCE = bytes(range(40))
 # These values must never change, because published runs depend on them.
 VECTORS = {

@@ -27,6 +27,9 @@ from agentworld_core.world.payloads import refusal
 from agentworld_sandbox.scripts import build_script
 from tests.unit.agentworld.scripts import create_script_fixture
 
+pytestmark = pytest.mark.quick
+
+
 LAKE = '''
 """A lake
 for everybody."""

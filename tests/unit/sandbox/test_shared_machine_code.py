@@ -83,7 +83,6 @@ def test_other_modules_are_not_split(code):
     assert split_memory(code) == (code, b"")
 
 
-@pytest.mark.slow
 def test_a_damaged_module_has_the_same_outcome_as_without_sharing(monkeypatch):
     def find_outcome(sandbox, code):
         try:

@@ -150,7 +150,6 @@ def module_hash(source: bytes = SCRIPT) -> str:
     return str(scripts.build_script("lake.py", source)[1]["wasm_hash"])
 
 
-@pytest.mark.slow
 def test_only_an_edit_of_the_library_code_changes_the_hash(
     edit_library: Callable[[Callable[[str], str]], None],
 ) -> None:
@@ -163,14 +162,12 @@ def test_only_an_edit_of_the_library_code_changes_the_hash(
         assert module_hash() != original, old
 
 
-@pytest.mark.slow
 def test_the_script_of_the_user_is_not_stripped() -> None:
     code, _ = scripts.build_script("lake.py", SCRIPT)
     assert SCRIPT.partition(b"@on")[0] in code
     assert module_hash(SCRIPT.replace(b"Cast the nets.", b"Cast all nets.")) != module_hash()
 
 
-@pytest.mark.slow
 def test_a_failure_never_names_a_line_of_the_stripped_library(tmp_path: Path) -> None:
     (tmp_path / "sky.py").write_text(
         "from functools import cache\nfrom agentworld import every_beat, start\nstart(0)\n"

@@ -18,6 +18,9 @@ from agentworld_supervisor.module_build import build_directory, build_source
 from agentworld_supervisor.module_files import dependency_files
 from agentworld_supervisor.source_dirs import read_source_dir
 
+pytestmark = pytest.mark.quick
+
+
 EXPRESSIONS = [
     "cast(list[int], [1]), as_type(dict[str, list[Account]], {}), t.cast(Account | None, None), m.cast(Held, 2)",
     "list[int](), dict[str, int](a=1), sorted(set[int]([2, 1])), tuple[int, ...]([1]), Held(b=2)",

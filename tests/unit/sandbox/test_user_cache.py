@@ -36,7 +36,6 @@ def cache_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return tmp_path / "cache"
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("cache_home")
 def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Path) -> None:
     def count_compilations(*words: str) -> int:

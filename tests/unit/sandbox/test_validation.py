@@ -141,7 +141,6 @@ def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox: WasmSa
     refuse(sandbox, at_limit + encode_section(0, b"\0"), "exceed")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("parts", "words"),
     [
@@ -256,7 +255,6 @@ def resident_bytes() -> int:
         return int(file.read().split()[1]) * resource.getpagesize()
 
 
-@pytest.mark.slow
 @needs_linux("/proc")
 def test_repeated_calls_leak_no_memory() -> None:
     sandbox = WasmSandbox()

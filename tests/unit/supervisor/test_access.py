@@ -19,8 +19,6 @@ from agentworld_util.clock import unix_ms
 from tests.authority import Authority
 from tests.unit.supervisor.fakes import OneMachine, declared, settled_machine, world
 
-pytestmark = pytest.mark.slow
-
 OLD, NEW = "the-old-value-of-the-token", "the-new-value-of-the-token"
 TEAM = {"name": "team", "role": "Submit"}
 AUDITORS = {"name": "auditors", "role": "Read", "secretRef": {"name": "audit"}}

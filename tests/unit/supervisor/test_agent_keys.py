@@ -29,6 +29,9 @@ from tests.unit.core.manifests.samples import manifest
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 from tests.unit.supervisor.test_modules import apply, module, source
 
+pytestmark = pytest.mark.quick
+
+
 SETTLED = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway="", data="", settled=True)
 
 

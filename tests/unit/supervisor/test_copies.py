@@ -23,6 +23,9 @@ from agentworld_util.clock import unix_ms
 from tests.prerequisites import needs_linux
 from tests.unit.supervisor.fakes import OneMachine, declared, world
 
+pytestmark = pytest.mark.quick
+
+
 DATABASE = "nodes/aurora-0/data/world.sqlite"
 DEFAULT_TOKEN = {"name": "default", "role": "Submit"}
 
@@ -105,6 +108,7 @@ def test_a_copy_shares_no_credential_with_its_original(original: Path, *, is_mov
     assert is_moved or credentials(original) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("event", ["lost", "damaged", "put back", "reused inode", "snapshot", "other machine"])
 def test_a_doubtful_record_is_replaced(original: Path, monkeypatch: pytest.MonkeyPatch, event: str) -> None:
     first, path = start(original), original / "instance.json"

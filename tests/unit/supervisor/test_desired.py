@@ -15,6 +15,8 @@ from agentworld_supervisor.manifests import RefusedManifests, parse_documents
 from tests.unit.core.membership.worlds import first_directory
 from tests.unit.supervisor.fakes import declared, governance, key, resource, world
 
+pytestmark = pytest.mark.quick
+
 
 def apply(
     current: DesiredState | None,

@@ -9,6 +9,8 @@ import pytest
 
 from agentworld_supervisor.file_watcher import POLLS_UNTIL_DELETED, FileWatcher
 
+pytestmark = pytest.mark.quick
+
 
 def count_saves(saves: FileWatcher, count: int = 3) -> int:
     """Poll ``count`` times, and return the number of saves that were reported."""

@@ -12,6 +12,9 @@ from agentworld_core.planning.node_config import SETTINGS_FILE, NodeSettings
 from agentworld_supervisor.final_backup import find_backup_problem, measure_logs
 from tests.unit.node.backup.test_uploader import SPEC
 
+pytestmark = pytest.mark.quick
+
+
 STARTED = "node aurora-0 of world aurora started at height 7, HTTP port 1, peer ID a"
 HAS_ALL, LACKS = "the bucket has all blocks up to 9", "the bucket lacks the blocks after 7, up to 9: it is full"
 

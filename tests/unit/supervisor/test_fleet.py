@@ -56,7 +56,6 @@ async def test_a_world_keeps_its_address_across_a_restart(tmp_path: Path) -> Non
         assert address.endswith(f":{gateway.http_port}"), "at a start the gateway gets the port"
 
 
-@pytest.mark.slow
 def test_a_duplicate_port_from_an_earlier_release_is_reassigned(tmp_path: Path) -> None:
     machine = OneMachine(tmp_path, declared(world(1, gateway=GATEWAY)))
     for node_id in ("aurora-0", "aurora-gateway-0"):

@@ -21,6 +21,8 @@ from tests.foreign_files import APPLE_DOUBLE, changed_files, scatter_foreign_fil
 from tests.unit.node.material import signer
 from tests.unit.node.storage.format_v1_dirs import COMPAT
 
+pytestmark = pytest.mark.quick
+
 
 def released_world(folder: Path, archive: str = "release-3/protected.tar.xz") -> WorldDir:
     extract(COMPAT / archive, folder)

@@ -22,6 +22,8 @@ from tests.unit.control.parties import SharedWorld
 from tests.unit.node.material import peer_id
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def test_an_invited_party_uses_its_invitation_until_it_is_a_member(tmp_path: Path) -> None:
     world = SharedWorld(tmp_path)

@@ -20,6 +20,9 @@ from agentworld_supervisor.manifests import (
 )
 from tests.unit.supervisor.fakes import key
 
+pytestmark = pytest.mark.quick
+
+
 WORLD = """apiVersion: agentworld.dev/v1alpha1
 kind: World
 metadata: {name: aurora}

@@ -25,6 +25,8 @@ from agentworld_supervisor.world_dir import WorldDir
 from tests.counter import CODE, MANIFEST
 from tests.unit.supervisor.fakes import declared, world
 
+pytestmark = pytest.mark.quick
+
 
 def module(name: str = "town", **spec: Any) -> dict[str, Any]:
     spec = {"world": "aurora", "source": {"configMapRef": {"name": "src"}, "entry": "town.py"}, **spec}

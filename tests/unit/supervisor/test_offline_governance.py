@@ -57,6 +57,7 @@ def begin(folder: Path) -> OneMachine:
     return OneMachine(folder, wanted())
 
 
+@pytest.mark.quick
 async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports_how_many_remain(
     tmp_path: Path,
     text_snapshot: SnapshotAssertion,
@@ -82,7 +83,6 @@ async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports
     assert waiting(tmp_path) == {}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_write", few_of([False, True]), ids=["before the write", "after the write"])
 @pytest.mark.parametrize("first", few_of(range(3), 1, 1))
 async def test_a_supervisor_killed_at_any_write_loses_no_signature(
@@ -131,7 +131,6 @@ async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path:
     assert home.unsigned() == {"directory-2.cbor": b"signed", "directory-3.cbor": b"signed"}
 
 
-@pytest.mark.slow
 async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_kept(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -150,7 +149,6 @@ async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_ke
     assert home.unsigned() == {draft.file_name: draft.encode()}
 
 
-@pytest.mark.slow
 async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     home = WorldDir(tmp_path)
     home.prepare()

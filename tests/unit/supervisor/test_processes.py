@@ -25,7 +25,7 @@ from tests import waiting
 from tests.prerequisites import needs_linux
 from tests.processes import ROOT
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 SLEEP = ("import time; time.sleep(600)",)
 
@@ -85,6 +85,7 @@ async def test_a_failed_start_is_reported_and_retried(
     assert "unexpected KeyError" in seen[2]
 
 
+@pytest.mark.slow
 async def test_a_node_that_is_being_launched_is_stopped_too(tmp_path: Path) -> None:
     is_launching = asyncio.Event()
     process = NodeProcess("aurora-0", tmp_path, arguments=SLEEP, prepare=is_launching.set)
@@ -110,6 +111,7 @@ def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_pat
         assert asyncio.run(terminate_leftover(original))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("said", "stuck"),
     [("error (votes_missing) path: the file is not there", [False, True]), ("no such option", [False, False, True])],

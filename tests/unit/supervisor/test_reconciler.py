@@ -73,7 +73,6 @@ async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path
     assert {path.stat().st_mode & 0o777 for path in before if path.is_file()} == {0o600}, "only the owner has access"
 
 
-@pytest.mark.slow
 async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_path: Path, clock: Clock) -> None:
     overlap: dict[str, Any] = {"rotation": {"overlap": "10s"}}
     machine = await settled_machine(tmp_path, world(4))
@@ -94,7 +93,6 @@ async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_
     assert [path.name for path in sorted((tmp_path / "nodes/aurora-0/keys").iterdir())] == ["active", "g2.pem"]
 
 
-@pytest.mark.slow
 async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -118,7 +116,6 @@ async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
     assert (tmp_path / "nodes/aurora-4/identity.pem").exists(), "deletionPolicy Retain"
 
 
-@pytest.mark.slow
 async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(resource("Validator", "aurora-3", world="aurora", drain=True))
@@ -138,7 +135,6 @@ async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
     assert (state.members, state.voting, state.nodes[2].phase, state.phase) == (4, 3, "Suspended", "Running")
 
 
-@pytest.mark.slow
 async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(1))
@@ -146,7 +142,6 @@ async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path
     assert (state.phase, state.voting, state.members) == ("Running", 3, 3)
 
 
-@pytest.mark.slow
 async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_listed(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(4))
     lost = machine.home.ring("aurora-1").active_key_id
@@ -176,7 +171,6 @@ async def test_refused_changes_are_reported_as_problems_with_a_remedy(
     assert any("aurora-1, aurora-2 may not leave" in item for item in (await machine.once()).problems)
 
 
-@pytest.mark.slow
 async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(
     tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -196,7 +190,6 @@ async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_
     assert machine.home.reached() == 10
 
 
-@pytest.mark.slow
 async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(4, paused=True), key(generation=2))
@@ -210,7 +203,6 @@ async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path
     assert (await machine.settle()).voting == 4
 
 
-@pytest.mark.slow
 async def test_changed_settings_cause_a_rolling_restart(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(4, gateway={"replicas": 1}))
     machine.edit(world(4, gateway={"replicas": 1}, mempool={"maxActions": 50, "maxPerActor": 5}))
@@ -257,7 +249,6 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
     assert [path.name for path in machine.home.secrets_folder.glob("[!.]*")] == ["pager_token"]
 
 
-@pytest.mark.slow
 async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(1, gateway={"replicas": 1}))
     for rate in ({"requestsPerSecond": 5, "burst": 9}, {"requestsPerSecond": 6}, None):
@@ -288,7 +279,6 @@ class Killed(BaseException):
     """Simulates that the supervisor was killed."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_write", [False, True], ids=["before the write", "after the write"])
 @pytest.mark.parametrize("first", few_of(range(12), 1, 2))
 async def test_a_supervisor_killed_at_any_write_converges_to_the_same_state_after_a_restart(
@@ -415,7 +405,6 @@ async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(t
     assert (await machine.settle()).problems == ()
 
 
-@pytest.mark.slow
 async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path: Path) -> None:
     machine = await settled_machine(tmp_path, world(2))
     epochs = len(machine.chain.directories)

@@ -17,6 +17,9 @@ from agentworld_supervisor.layout import RESTORE_SECRET
 from agentworld_supervisor.world_dir import WorldDir
 from tests.unit.core.manifests.samples import manifest
 
+pytestmark = pytest.mark.quick
+
+
 STORE = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", credentials="WorkloadIdentity")
 
 

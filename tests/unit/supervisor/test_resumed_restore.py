@@ -28,8 +28,6 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.manifests.samples import manifest
 from tests.unit.core.world.agents import register
 
-pytestmark = pytest.mark.slow
-
 MANIFESTS = parse_documents([("test", manifest("World", "aurora", {}))])
 
 

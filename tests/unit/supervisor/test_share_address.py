@@ -19,6 +19,9 @@ from agentworld_supervisor.interfaces import Interface, best_first
 from agentworld_supervisor.share_certificate import server_context
 from agentworld_supervisor.status import WorldState
 
+pytestmark = pytest.mark.quick
+
+
 WIFI = Interface(name="wlp3s0", address="192.168.1.5")
 WIRED = Interface(name="eth0", address="192.168.1.6")
 VPN = Interface(name="office", address="10.8.0.2", is_point_to_point=True)

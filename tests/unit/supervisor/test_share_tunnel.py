@@ -86,6 +86,7 @@ def subprotocol(prefix: str, token: str) -> str:
     return prefix + base64.urlsafe_b64encode(token.encode()).decode().rstrip("=")
 
 
+@pytest.mark.quick
 async def test_handshake_needs_a_link_to_play_and_the_own_origin(door: Door) -> None:
     cookie = f"agentworld-{door.port}=play"
     assert await door.refusal("") == await door.refusal("/invite/wrong") == (403, "unauthorized")
@@ -148,7 +149,6 @@ async def test_each_side_ends_the_tunnel_and_frees_its_slot(
     assert "Traceback" not in caplog.text
 
 
-@pytest.mark.slow
 async def test_guests_that_outpace_the_gateway_are_slowed_down_and_charged(
     door: Door, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -19,6 +19,9 @@ from agentworld_supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import scripted
 from tests.unit.supervisor.fakes import FakeProcess, settled_machine, world
 
+pytestmark = pytest.mark.quick
+
+
 REBUILDING = "rebuilding the damaged world.sqlite: copying blobs, 43%"
 BLOCKS_LOST = {"type": "Ready", "status": "False", "reason": "BlocksLost", "message": "they come back from the bucket"}
 
@@ -109,6 +112,7 @@ async def test_the_poller_records_startup_progress_until_the_node_has_started(tm
         await poller.close()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("is_stalled", "phase"), [(False, "Starting"), (True, "Failed")])
 async def test_status_shows_the_task_of_a_starting_node(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_stalled: bool, phase: str

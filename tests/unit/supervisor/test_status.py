@@ -20,6 +20,9 @@ from agentworld_supervisor.status import (
     describe_changes,
 )
 
+pytestmark = pytest.mark.quick
+
+
 NODE = NodeState(name="aurora-0", node_id="aurora-0", kind="validator", phase="Voting", pid=1, height=7, epoch=1)
 KEY = MembershipKeyState(
     name="aurora-0",

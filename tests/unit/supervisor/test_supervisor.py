@@ -18,6 +18,8 @@ from tests.integration.buckets import SECRET
 from tests.unit.control.parties import SharedWorld, party
 from tests.unit.supervisor.fakes import OneMachine, declared, key, settled_machine, world
 
+pytestmark = pytest.mark.quick
+
 
 async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

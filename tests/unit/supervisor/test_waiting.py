@@ -25,7 +25,6 @@ time.sleep(60)
 """
 
 
-@pytest.mark.slow
 async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_can_be_stopped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -102,7 +102,6 @@ def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(
     assert caught.value.field == str(tmp_path / name)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", b"{damaged", b"[1]", None], ids=["empty", "cut", "other", "a folder"])
 async def test_damaged_files_that_can_be_regenerated_are_set_aside_and_regenerated(
     tmp_path: Path, damage: bytes | None
@@ -183,7 +182,6 @@ def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
     assert [item.name for item in path.parent.iterdir()] == ["file"]
 
 
-@pytest.mark.slow
 def test_one_supervisor_holds_the_lock(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     first, second = SupervisorLock(tmp_path), SupervisorLock(tmp_path)
     assert not is_running(tmp_path)
@@ -308,7 +306,6 @@ def test_start_time_is_known_only_for_existing_processes() -> None:
     assert start_time(2**22 + 1) is None
 
 
-@pytest.mark.slow
 def test_last_line_returns_the_last_nonempty_line_of_a_log(tmp_path: Path) -> None:
     path = tmp_path / "log"
     assert last_line(path) == ""

@@ -21,7 +21,7 @@ from tests import processes
 from tests.prerequisites import needs_linux
 from tests.waiting import wait_until
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, needs_linux("forks without a new interpreter")]
+pytestmark = [pytest.mark.real_time, needs_linux("forks without a new interpreter")]
 
 SECONDS = 120
 SLEEP = "import time; time.sleep(600)"

@@ -22,7 +22,6 @@ def test_os_error_message_has_its_cause_path_and_remedy(text_snapshot: SnapshotA
     assert reason_of(socket.gaierror(-2, "Name or service not known")) == "Name or service not known"
 
 
-@pytest.mark.slow
 async def test_loop_handler_logs_repeated_os_errors_once_and_ignores_client_disconnects(
     caplog: pytest.LogCaptureFixture,
 ) -> None:

@@ -37,7 +37,6 @@ def check_seed(seed: int, store: Store | None = None) -> Counter[str]:
     return run.reached
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(LIVES))
 def test_lives_violate_no_oracle(seed: int) -> None:
     check_seed(seed)
@@ -49,17 +48,14 @@ def test_new_lives_violate_no_oracle(new_seed: int) -> None:
         check_seed(seed)
 
 
-@pytest.mark.slow
 def test_an_outage_at_the_start_does_not_make_a_pruning_copy_fetch_its_history() -> None:
     check_seed(3752786358, LENIENT)
 
 
-@pytest.mark.slow
 def test_concurrent_reads_of_a_backfill_list_their_page_once() -> None:
     check_seed(910088, LENIENT)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("seed", "rival"), [(20280228, "objection"), (20290113, "owner")])
 def test_a_takeover_that_crosses_another_record_gains_no_backup(seed: int, rival: str) -> None:
     assert f"takeover that crosses an {rival}" in check_seed(seed)
@@ -75,7 +71,6 @@ def test_every_step_and_rare_state_is_reached() -> None:
     pytest.fail(f"never reached: {[name for name in REACHED if name not in reached]}")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("bug", few_of(BUGS, 1, 1), ids=lambda bug: bug.slug)
 def test_planted_bug_is_detected(bug: Bug) -> None:
     seeds, last = SIMULATOR.search(bug)

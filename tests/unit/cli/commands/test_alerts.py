@@ -42,7 +42,6 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
     return node
 
 
-@pytest.mark.slow
 async def test_dead_letters_are_listed_shown_replayed_and_dropped(
     letters: RunningNode, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -70,7 +69,6 @@ async def test_dead_letters_are_listed_shown_replayed_and_dropped(
     assert third > second
 
 
-@pytest.mark.slow
 async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(
     letters: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -93,7 +91,6 @@ async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(
     assert [letter["sink"] for letter in await answer(letters, "dead-letters", "list")] == ["gone"]
 
 
-@pytest.mark.slow
 async def test_alerts_are_counted_and_sinks_tested(
     letters: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -22,6 +22,9 @@ from tests.unit.node.material import Material, next_epoch, registrations, revoca
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 LEAKED = signer("leaked").key_id
 
 

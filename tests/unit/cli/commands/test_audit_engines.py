@@ -202,11 +202,13 @@ class TestEngineStack:
         assert (failure.value.height, failure.value.reason) == (3, "verification_failed")
         assert failure.value.difference is not None
 
+    @pytest.mark.quick
     def test_compare_explains_its_verdict(self, archives: Path) -> None:
         with engine_stack(is_small=False):
             result = invoke("compare", archives / "small", "--source", archives / "normal", "--replay")
         assert (result.exit_code, "engine's stack" in " ".join(result.stdout.split())) == (NOT_VERIFIED, True)
 
+    @pytest.mark.quick
     @pytest.mark.parametrize("side", ["replay", "block"])
     async def test_a_node_explains_a_stored_block_and_the_block_of_a_peer(self, tmp_path: Path, side: str) -> None:
         with engine_stack(is_small=side == "block") as sandbox:

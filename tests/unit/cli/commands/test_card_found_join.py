@@ -83,6 +83,7 @@ def test_invalid_address_is_refused_and_creates_no_files(address: str, tmp_path:
     assert not list(tmp_path.iterdir())
 
 
+@pytest.mark.quick
 def test_a_loopback_address_gets_a_warning(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -182,7 +183,6 @@ VALUES = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(VALUES)
 def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
     assert encode_value(value)
@@ -212,7 +212,6 @@ def test_bootstrap_is_refused_if_no_party_has_an_address(text_snapshot: Snapshot
     assert error_of("bootstrap", "shared", card("ada")["card"], card("bo")["card"]) == text_snapshot
 
 
-@pytest.mark.slow
 def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -225,6 +224,7 @@ def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_partie
     assert "ada, bo" in refused("join", nowhere)
 
 
+@pytest.mark.quick
 def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -238,6 +238,7 @@ def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
     assert [folder.name for folder in (tmp_path / "home" / "agentworld").glob("[!.]*")] == ["ada"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("has_own_keys", [True, False])
 def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_own_keys: bool

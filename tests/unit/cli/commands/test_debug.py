@@ -24,7 +24,6 @@ from tests.unit.node.storage.format_v1_dirs import unpack
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
 
-pytestmark = pytest.mark.slow
 # Unlike the lake of the manual, this one has a beat, and fails for a payload of the wrong type.
 LAKE = """\
 from agentworld import chance, emit, every_beat, on, refuse, start

@@ -20,8 +20,6 @@ from agentworld_core.world.modules.state_records import read_manifest
 from tests.unit.agentworld.test_rule_guides import TESTING
 from tests.unit.cli.test_cli import invoke
 
-pytestmark = pytest.mark.slow
-
 OLD = """\
 from agentworld import every_beat, migration, on, rows, start, view
 from books.fees import fee

@@ -34,6 +34,9 @@ from tests.unit.cli.test_cli import Background, ada, background, invoke, materia
 from tests.unit.node.material import agent, signer
 from tests.unit.node.storage.format_v1_dirs import unpack
 
+pytestmark = pytest.mark.quick
+
+
 __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 
 

@@ -7,7 +7,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import pytest
 from typer.testing import CliRunner
 
 from agentworld_cli.app import FAILED, app
@@ -23,7 +22,6 @@ async def restore(world: MemoryWorld, source: object) -> tuple[int, list[dict[st
     return result.exit_code, json.loads(result.output)
 
 
-@pytest.mark.slow
 async def test_lost_epochs_are_restored_from_a_gateway_or_data_directory(tmp_path: Path) -> None:
     places = [tmp_path / "copy", tmp_path / "lost"]
     for place in places:

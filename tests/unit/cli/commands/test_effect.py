@@ -88,7 +88,6 @@ def memory(node: Node) -> bytes:
     return node.ledger.chain.tree.get(b"modstate/courier") or b""
 
 
-@pytest.mark.slow
 def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
     node: Node, worker: tuple[str, str], text_snapshot: SnapshotAssertion
 ) -> None:
@@ -110,7 +109,6 @@ def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
     assert invoke("effect", "show", 1).exit_code == FAILED
 
 
-@pytest.mark.slow
 def test_invalid_or_unauthorized_receipt_is_refused_and_a_failure_settles_the_effect(
     node: Node, gov: tuple[str, str], worker: tuple[str, str], ada: tuple[str, ...], text_snapshot: SnapshotAssertion
 ) -> None:
@@ -133,7 +131,6 @@ def test_invalid_or_unauthorized_receipt_is_refused_and_a_failure_settles_the_ef
     assert b"letter failed None None" in memory(node)
 
 
-@pytest.mark.slow
 def test_effect_worker_api_reads_parameters_and_settles_once(
     node: Node, running: RunningNode, background: Background
 ) -> None:

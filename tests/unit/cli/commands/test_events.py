@@ -22,7 +22,6 @@ from tests.unit.cli.commands.test_types import patient, propose
 from tests.unit.cli.test_cli import ada, background, invoke, lines, material
 
 __all__ = ["ada", "background", "gov", "material", "node", "patient"]  # fixtures
-pytestmark = pytest.mark.slow
 
 GUIDE = "docs/operations/auditing.md"
 HOUR_MS = 3_600_000

@@ -23,6 +23,9 @@ from agentworld_core.signing import sign
 from tests.unit.core.consensus.test_evidence import GENESIS, proof
 from tests.unit.node.material import signer
 
+pytestmark = pytest.mark.quick
+
+
 assert evidence_commands.evidence_app is not None, "importing it registers its commands"
 
 KEY = signer("v1").public_key.hex()

@@ -56,7 +56,6 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-@pytest.mark.slow
 def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: Path) -> None:
     folder = tmp_path / "test"
     (tmp_path / "lake.py").write_text(RULES)
@@ -76,7 +75,6 @@ def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: P
     assert "not empty" in invoke("fork", "--as", "test", *words).stderr
 
 
-@pytest.mark.slow
 def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(
     archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -104,6 +102,7 @@ def test_failed_fork_leaves_no_files(
     assert not [*tmp_path.iterdir()]
 
 
+@pytest.mark.quick
 def test_fork_can_replace_the_seed_and_the_fuel_limit_and_a_reset_keeps_its_origin(
     archive: Path, tmp_path: Path
 ) -> None:
@@ -189,7 +188,6 @@ def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: P
     assert first.state_root == json.loads(result.stdout)["origin"]["state_root"] == world.state_root
 
 
-@pytest.mark.slow
 def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive: Path, tmp_path: Path) -> None:
     world = World(COUNTER, name="aurora", beat_ms=0)
     world.agent("ada").act("counter.add", by=5)

@@ -30,8 +30,6 @@ from tests.unit.cli.commands.test_events import HOUR_MS, MARKET
 from tests.unit.cli.commands.test_proposal import done
 from tests.unit.cli.test_cli import invoke, lines
 
-pytestmark = pytest.mark.slow
-
 DAY = "2026-01-01 UTC"
 NAMES = {
     "kinds": ["market.traded", "market.*", "agent.moved", "action.rejected", "agent.left"],

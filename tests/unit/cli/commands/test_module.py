@@ -20,6 +20,9 @@ from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
 from tests.unit.sandbox.wat import module
 
+pytestmark = pytest.mark.quick
+
+
 COMMANDS = modules
 """Importing the module registers its commands."""
 EXAMPLE = Path(__file__).parents[4] / "examples" / "modules" / "counter"

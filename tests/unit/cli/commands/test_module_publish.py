@@ -19,7 +19,6 @@ from tests.unit.cli.test_cli import ada, background, invoke, material
 
 __all__ = ["ada", "background", "gov", "here", "material", "node"]  # fixtures
 
-pytestmark = pytest.mark.slow
 
 RULES = """from agentworld import on, rows
 
@@ -127,7 +126,6 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
     assert active_versions() == {"pond": "1.0.0"}
 
 
-@pytest.mark.slow
 def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str, ...], tmp_path: Path, capsys) -> None:
     lake = tmp_path / "lake.py"
     rules = (

@@ -11,6 +11,9 @@ from agentworld_cli.commands.network import find_problems
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.consensus.status import CLOCKS_DIFFER, ProgressVerdict
 
+pytestmark = pytest.mark.quick
+
+
 WELL = NodeStatus(node_id="v0", sync_state="in_sync")
 BEHIND = NodeStatus(node_id="v0", sync_state="lagging", sync_reason="90 blocks behind")
 CLOCKS = NodeStatus(

@@ -6,10 +6,13 @@ import errno
 import os
 from pathlib import Path
 
+import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_cli.app import app
+
+pytestmark = pytest.mark.quick
 
 
 def test_missing_genesis_file_error_names_the_option(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:

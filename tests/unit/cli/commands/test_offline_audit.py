@@ -157,7 +157,6 @@ class TestInspect:
             ("segment", last.block.segments[0].content_hash, "mailbox.cleared"),
         ]
 
-    @pytest.mark.slow
     def test_every_kind_of_item_is_shown_with_its_proof(self, data: Path, chain: Chain) -> None:
         before = contents(data)
         for kind, name, says in self.questions(chain):
@@ -209,7 +208,6 @@ class TestDiff:
 
 
 class TestArchives:
-    @pytest.mark.slow
     def test_data_directory_is_exported_verified_imported_and_verified_again(
         self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:
@@ -274,7 +272,6 @@ class TestCompare:
         assert invoke("compare", forked, "--source", data, "--to", 7).exit_code == 0
         assert invoke("compare", forked, "--source", data, "--to", 9).exit_code == NO_ANSWER
 
-    @pytest.mark.slow
     def test_different_results_identify_the_action_and_the_wrong_source(
         self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:

@@ -13,8 +13,6 @@ from tests.unit.cli.test_cli import Background, ada, background, invoke, materia
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
 
-pytestmark = pytest.mark.slow
-
 
 def test_a_stalled_world_is_read_with_a_warning(
     node: Node, ada: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

@@ -31,6 +31,9 @@ from tests.unit.cli.test_cli import Background, ada, background, default_gateway
 from tests.unit.node.material import Material, signer
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 __all__ = ["ada", "background", "material", "proposal"]  # imported for the fixtures and to register commands
 
 EXAMPLES = Path(__file__).parents[4] / "examples/modules"
@@ -259,6 +262,7 @@ def test_suspicious_subscription_gets_a_warning(
     assert (report["status"], report["warnings"]) == ("ok", published["warnings"])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("words", "says"),
     [

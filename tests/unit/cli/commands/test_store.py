@@ -21,6 +21,9 @@ from tests.unit.node.maintenance.conftest import chain, folder, made_folder
 from tests.unit.node.maintenance.data_dirs import needed_blobs
 from tests.unit.node.storage.damage import lose_blob
 
+pytestmark = pytest.mark.quick
+
+
 __all__ = ["chain", "folder", "made_folder"]
 
 
@@ -41,6 +44,7 @@ def error_code(*words: object) -> str:
     return json.loads(result.output)["error"]["code"]
 
 
+@pytest.mark.slow
 def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(
     folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
 ) -> None:

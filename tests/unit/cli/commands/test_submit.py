@@ -15,6 +15,8 @@ from agentworld_core.errors import AgentWorldError, NotAvailable, TimedOut
 from tests.unit.client.scripted import scripted
 from tests.unit.node.material import registrations
 
+pytestmark = pytest.mark.quick
+
 
 async def test_the_outcome_is_unknown_if_the_gateway_is_not_available(capsys: pytest.CaptureFixture[str]) -> None:
     error = NotAvailable("the world is stalled", retry_after_ms=1000).as_dict()

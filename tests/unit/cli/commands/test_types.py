@@ -21,7 +21,6 @@ from tests.unit.cli.test_cli import ada, background, invoke, material
 from tests.unit.node.material import signer
 
 __all__ = ["ada", "background", "gov", "material", "node"]  # fixtures
-pytestmark = pytest.mark.slow
 
 
 def propose(folder: Path, rules: str, version: str, gov: tuple[str, str]) -> int:

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import shlex
 
-import pytest
-
 from agentworld.world import World
 from tests.unit.cli.test_cli import invoke
 
 
-@pytest.mark.slow
 def test_up_refuses_to_ignore_the_edited_manifests_of_a_fork(tmp_path):
     world, folder = World(), tmp_path / "test"
     world.agent("ada")

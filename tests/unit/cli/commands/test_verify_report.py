@@ -101,7 +101,6 @@ def test_a_replay_without_the_sandbox_names_the_remedy(archive, monkeypatch):
     assert invoke("verify", archive, "--no-replay").exit_code == 0
 
 
-@pytest.mark.slow
 def test_an_archive_has_its_seed_origin_and_parameters(tmp_path):
     script, forged = tmp_path / "shop.py", "x\nstate root  forged\x1b[2J"
     script.write_text(RULES)
@@ -135,6 +134,7 @@ def test_compare_says_that_only_one_world_has_acted(tmp_path):
 
 
 class TestCompression:
+    @pytest.mark.quick
     @pytest.mark.parametrize("suffix", FORMATS)
     def test_the_name_of_an_export_selects_a_format_that_opens(self, archive, tmp_path, suffix):
         path = tmp_path / f"run.tar.{suffix}"

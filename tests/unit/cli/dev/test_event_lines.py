@@ -50,6 +50,5 @@ def test_event_is_described_as_a_sentence_or_falls_back_to_json(kind: str, paylo
     assert event_line({"kind": kind, "payload": payload}) == says
 
 
-@pytest.mark.slow
 def test_sentences_colors_and_hidden_kinds_refer_to_existing_event_kinds() -> None:
     assert {*(kind.split()[0] for kind in SENTENCES), *_PROBLEM_COLORS, *HIDDEN_KINDS} <= set(EVENT_KINDS)

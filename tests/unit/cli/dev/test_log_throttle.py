@@ -10,6 +10,8 @@ from agentworld.tracebacks import format_failure
 from agentworld_cli.dev.event_lines import problem_key, styled_event
 from agentworld_cli.dev.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThrottle
 
+pytestmark = pytest.mark.quick
+
 
 def test_repeated_lines_are_counted_and_summarized_after_the_interval() -> None:
     repeats: LineThrottle[str] = LineThrottle()

@@ -14,6 +14,9 @@ from agentworld_cli.dev.prints import LINES_PER_INTERVAL, MAX_WAITING_BLOCKS, Ru
 from agentworld_cli.formats import Output
 from agentworld_supervisor.module_files import ModuleFile
 
+pytestmark = pytest.mark.quick
+
+
 FILE = Path("lake.py")
 LOUD = ModuleFile(b"", {"wasm_hash": "loud"}, "import log", {"log": b"say = print"})
 SILENT = ModuleFile(b"", {"wasm_hash": "silent"}, "# print('hi')")

@@ -4,9 +4,14 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from agentworld_cli.dev.script_hints import find_example_action, initial_state_fingerprint
 from agentworld_cli.dev.session import _example_action
 from agentworld_supervisor.module_files import read_module
+
+pytestmark = pytest.mark.quick
+
 
 LAKE = """
 from agentworld import every_beat, on, start

@@ -27,6 +27,8 @@ from tests.unit.control.parties import Party, SharedChain, party
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.world.agents import register
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def founders(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Founders:

@@ -44,6 +44,9 @@ from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties
 from tests.unit.operator.harness import START_MS, Harness, running
 
+pytestmark = pytest.mark.quick
+
+
 KUBECTL = f"""#!{sys.executable} -S
 import json, posix, sys, time  # os and pathlib would add a third to the time of each call
 posix.chdir(__file__.rpartition("/")[0])
@@ -225,6 +228,7 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     assert "one at a time" in cluster.invoke("restart").stdout
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("holder", "leader", "is_live"),
     [("new", "new", True), ("new", "", False), ("new", "next", False), ("old", "new", False)],
@@ -290,6 +294,7 @@ def test_transfer_timeout_reports_what_blocks_it(
     assert late.stderr == text_snapshot
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("spec", "says"),
     [
@@ -314,6 +319,7 @@ def test_blocked_roll_reports_the_spec_field_that_blocks_it(
     assert any("restarted-at=" in call for call in cluster.calls)
 
 
+@pytest.mark.slow
 def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cluster) -> None:
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     assert "one at a time" in cluster.invoke("restart").stdout
@@ -383,6 +389,7 @@ def has(*names: str) -> Callable[..., None]:
 FORBIDDEN = 'Error from server (Forbidden): worlds is forbidden: User "ada" cannot list resource "worlds"'
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("given", "words", "says"),
     [

@@ -43,6 +43,9 @@ from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain, make_genesis, with_fields
 from tests.unit.virtual import VirtualLoop
 
+pytestmark = pytest.mark.quick
+
+
 Entries = list[tuple[str, bytes]]
 HEIGHT = 8
 

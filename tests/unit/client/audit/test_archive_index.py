@@ -136,6 +136,7 @@ async def test_wrong_index_is_ignored_with_a_warning(
     assert caplog.text.count(f"ignoring {index_path(archive)}") == 1
 
 
+@pytest.mark.quick
 async def test_verification_starts_at_the_nearest_intact_snapshot_of_the_index(chain: Chain, archive: Path) -> None:
     assert (await checked(archive, start=8)).from_height == 7
     with closing(sqlite3.connect(index_path(archive), isolation_level=None)) as database:

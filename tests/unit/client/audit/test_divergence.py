@@ -86,7 +86,6 @@ def probed(source: ChainSource) -> int:
 
 
 class TestDivergentHeight:
-    @pytest.mark.slow
     @pytest.mark.parametrize("parted", range(2, HEIGHT + 1))
     async def test_divergence_at_any_height_is_found_in_logarithmic_probes(self, chain: Chain, parted: int) -> None:
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=parted))
@@ -177,7 +176,6 @@ class TestDivergentResult:
 
 
 class TestVerdicts:
-    @pytest.mark.slow
     @pytest.mark.parametrize("height", [2, 3, 9, HEIGHT])
     async def test_replay_determines_which_source_is_correct(self, chain: Chain, height: int) -> None:
         source, _, _ = with_wrong(chain, height, event=2)

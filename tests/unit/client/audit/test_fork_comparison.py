@@ -30,6 +30,7 @@ def a_world(name: str = "world") -> World:
     return world
 
 
+@pytest.mark.quick
 async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> None:
     world = a_world()
     future = world.fork("other")

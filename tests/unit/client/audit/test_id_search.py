@@ -16,6 +16,9 @@ from agentworld_core.messages import BlockBundle
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
 
+pytestmark = pytest.mark.quick
+
+
 TWINS = {2: "abcdef01" + "a" * 56, 8: "abcdef01" + "b" * 56}
 TWIN = IdKind("twin", "twin", lambda bundle: [TWINS.get(bundle.block.height, "")])
 

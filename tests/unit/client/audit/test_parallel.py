@@ -147,6 +147,7 @@ async def test_workers_can_verify_all_ranges_but_the_first(chains, use_workers) 
     assert max(heights) <= HEIGHT
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("changes_blocks", [False, True])
 async def test_a_source_that_changes_during_the_audit(chains, use_workers, changes_blocks: bool) -> None:
     source = ChainSource(chains[0])

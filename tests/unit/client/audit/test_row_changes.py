@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 
-import pytest
-
 from agentworld.history import read_history
 from agentworld_client.governance.client import Governor
 from agentworld_client.submit import Agent
@@ -20,7 +18,6 @@ __all__ = ["alone"]  # a fixture
 CODE = b"tally"
 
 
-@pytest.mark.slow
 async def test_a_rollback_also_restores_the_rows_that_changed_earlier_in_its_own_block(alone: MemoryWorld) -> None:
     sandbox = FakeSandbox()
     artifact = sandbox.add(CODE, write_row)

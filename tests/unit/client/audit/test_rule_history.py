@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
+import pytest
+
 from agentworld_client.audit.rule_history import RuleHistory, RuleVersion
 from agentworld_core.world.tree import Tree
+
+pytestmark = pytest.mark.quick
 
 
 def period(module_id, version, first, last=None):

@@ -35,7 +35,6 @@ def entries(tree: Tree) -> dict[str, bytes]:
     return {key.decode(): value for key, value in tree.items()}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start", few_of(range(HEIGHT + 1), 3))
 async def test_diff_matches_the_two_states_for_any_pair_of_heights(chain: Chain, start: int) -> None:
     states = trees(chain)

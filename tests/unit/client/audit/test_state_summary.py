@@ -18,6 +18,8 @@ from agentworld_core.codec import encode_ordered
 from agentworld_core.errors import NotFound
 from agentworld_core.world.tree import Tree
 
+pytestmark = pytest.mark.quick
+
 
 def parts(one: dict[str, Any], other: dict[str, Any], most: int = 5) -> dict[str, Any]:
     trees = [Tree.of({key.encode(): encode_ordered(value) for key, value in it.items()}) for it in (one, other)]

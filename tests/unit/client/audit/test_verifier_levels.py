@@ -38,7 +38,6 @@ async def test_verification_reaches_the_same_head_with_and_without_replay(chain:
     assert report.epoch == 2
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.parametrize(("start", "first"), [(1, 1), (3, 1), (4, 4), (6, 4), (7, 7), (8, 7)])
 async def test_verification_starts_at_the_last_snapshot_before_the_start_height(

@@ -28,7 +28,7 @@ from tests.unit.client.mcp.tool_subset import assert_portable
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 _PLAYER_WORLD = MemoryGateway.player_world
 ODD_RULES = """

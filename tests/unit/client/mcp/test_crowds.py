@@ -24,7 +24,7 @@ from tests.unit.client.mcp.test_observations import COMMONS, VIEW
 from tests.unit.client.mcp.test_server import checked
 from tests.unit.node.running import PATIENCE
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 @pytest.fixture
@@ -75,6 +75,7 @@ async def test_function_calls_per_agent_do_not_grow_with_the_crowd(create_world,
     assert await count_calls(40) < 1.1 * await count_calls(10)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("options", [{}, {"fast": True, "native": False}], ids=["signed", "fast"])
 @pytest.mark.parametrize("max_entries", [0, 10_000])
 async def test_pages_in_any_order_have_the_events_that_a_gateway_shows(create_world, monkeypatch, options, max_entries):
@@ -143,6 +144,7 @@ async def test_no_thread_decides_the_order_of_the_seals(tmp_path, monkeypatch):
     assert threads == [threading.get_ident()] * 12
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shared", [True, False], ids=["one-server", "server-per-agent"])
 async def test_a_few_open_files_keep_a_second_run_out_of_all_transcripts(tmp_path, shared):
     count, before = 3 * MAX_HELD_FILES, len(os.listdir("/dev/fd"))

@@ -25,7 +25,7 @@ from agentworld_core.errors import HashMismatch, InvalidField
 from tests.readme import ROOT, code_block
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 USAGE = {"prompt_tokens": 100, "completion_tokens": 10}
 OUTCOMES = ("acted", "abstained", "invalid", "refused", "timeout", "error", "truncated", "filtered")
 RULES = """

@@ -102,6 +102,7 @@ async def test_a_model_cannot_read_a_private_table(create_world):
         assert "987654" not in await call("look")
 
 
+@pytest.mark.quick
 async def test_no_tool_and_no_transcript_reveals_a_secret_or_a_hash(create_world, tmp_path):
     world = create_world(VIEW)
     async with playing(world, record=tmp_path) as call:
@@ -154,7 +155,6 @@ async def test_a_public_discussion_and_the_docstring_reach_the_model_whole(creat
         assert ABOUT in await call("read", table="rules")
 
 
-@pytest.mark.slow
 async def test_unread_events_are_counted_and_shown_once_in_order_however_many_there_are(create_world):
     world, count = create_world(), 2 * BUFFERED_EVENTS + 7
     async with playing(world) as call:
@@ -248,7 +248,6 @@ async def test_pruned_events_are_reported_and_later_ones_are_shown(create_world,
             assert '"kept"' in event
 
 
-@pytest.mark.slow
 async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_world):
     text = "word " * 400
     async with playing(create_world()) as call:
@@ -260,7 +259,6 @@ async def test_a_result_is_whole_and_counts_the_events_that_do_not_fit(create_wo
         assert (await call("commons_say", text=text, times=5)).count(text) == 6
 
 
-@pytest.mark.slow
 async def test_a_state_is_shortened_and_paged_in_its_order(create_world):
     world = create_world()
     for key in ("zoe", "cy", "bob", "ada", "al"):
@@ -276,7 +274,6 @@ async def test_a_state_is_shortened_and_paged_in_its_order(create_world):
         assert "without after" in await call("read", table="commons", after="eve")
 
 
-@pytest.mark.slow
 async def test_another_order_of_a_view_ends_a_wait(create_world):
     turn = '@on("commons.turn")\ndef turn(lake, action):\n    lake["notes"]["a"] = lake["notes"].pop("a")\n'
     world = create_world(VIEW + turn)
@@ -290,7 +287,6 @@ async def test_another_order_of_a_view_ends_a_wait(create_world):
         assert checks == [True]
 
 
-@pytest.mark.slow
 async def test_a_shortened_state_or_row_names_the_call_that_returns_all_of_it(create_world):
     world, notes = create_world(), {key: f"{key} wrote " * 300 for key in ("ada", "bob", "cy")}
     for key, text in notes.items():
@@ -312,7 +308,6 @@ async def test_a_shortened_state_or_row_names_the_call_that_returns_all_of_it(cr
         assert all(text in seen for text in notes.values())
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("arguments", "kind", "payload", "shown"),
     [

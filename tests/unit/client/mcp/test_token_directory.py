@@ -7,6 +7,9 @@ import pytest
 from agentworld_client.mcp.token_directory import RELOAD_MS, TokenDirectory
 from agentworld_core.errors import InvalidField
 
+pytestmark = pytest.mark.quick
+
+
 ADA, BOB = "a" * 32, "b" * 32
 
 

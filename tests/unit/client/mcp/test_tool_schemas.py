@@ -15,6 +15,9 @@ from agentworld_core.world.modules.description import parse_payload_schema
 from agentworld_core.world.payloads import refusal
 from tests.unit.client.mcp.tool_subset import assert_portable
 
+pytestmark = pytest.mark.quick
+
+
 NAMES = ["a", "a_json", "a_2_json", "größe", "grosse", "名前", "名", "field", "", "3d", "a.b", "a-b", "a b", "a\n"]
 NAMES += ["payload", "payload_json", "type", "properties", "$ref", "x" * 64, "x" * 65, "x" * 66]
 SCALARS = ["north", "south", "", "1", "null", 'a"b', "a\nb", "ü", '{"a": 1}', 0, 1, -7, 2**60, True, False, None]

@@ -11,6 +11,9 @@ from agentworld_client.query.bounds import Moment, parse_bound
 from agentworld_core.errors import InvalidField
 from agentworld_util.clock import format_iso
 
+pytestmark = pytest.mark.quick
+
+
 NOW_MS = int(datetime.datetime(2027, 3, 29, 12, tzinfo=datetime.UTC).timestamp() * 1000)
 """A Monday. In Berlin, the day before it had 23 hours."""
 
@@ -86,6 +89,7 @@ def test_a_pasted_unix_time_is_not_taken_for_a_height():
     assert "Unix time" in parse(NOW_MS).note
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("text", "message"),
     [

@@ -11,6 +11,8 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_client.query.extent import End, find_end
 from agentworld_core.errors import NotAvailable, NotFound
 
+pytestmark = pytest.mark.quick
+
 
 class Gateway(GatewayClient):
     """A gateway with one event in each block, which gains ``rate`` blocks a second until it has ``known``."""

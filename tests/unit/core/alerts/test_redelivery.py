@@ -17,6 +17,9 @@ from agentworld_core.alerts.redelivery import (
 )
 from agentworld_core.manifests.delivery_spec import DeliverySpec, RedeliverySpec
 
+pytestmark = pytest.mark.quick
+
+
 SPEC = RedeliverySpec(interval_ms=1000)
 POLICY = RedeliveryPolicy(max_per_run=64, max_streak=3)
 

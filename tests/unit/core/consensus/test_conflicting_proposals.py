@@ -89,7 +89,6 @@ def test_invalid_proposal_evidence_is_rejected(proof: Equivocation, kind: type[A
         check_equivocation(proof, FOUR)
 
 
-@pytest.mark.slow
 def test_evidence_can_contain_only_votes_and_proposals() -> None:
     with pytest.raises(MalformedEncoding) as refused:
         encode(Equivocation(ONE, ONE))  # type: ignore[arg-type]

@@ -282,7 +282,6 @@ def test_flood_of_double_votes_records_one_proof_in_bounded_memory() -> None:
     assert len(voting.book._reported) == 1
 
 
-@pytest.mark.slow
 def test_flood_of_votes_under_our_own_key_uses_bounded_memory() -> None:
     """Our key was stolen. The engine remembers votes under it so as not to contradict them, but only up to a limit."""
     bench = Bench()
@@ -379,7 +378,6 @@ def test_proposer_rotates_in_leaseless_mode() -> None:
     assert only(bench.effects[first:], BuildBlock) == [BuildBlock(4, R(0, 0))]
 
 
-@pytest.mark.slow
 def test_stored_votes_stay_bounded_when_one_validator_floods() -> None:
     bench = Bench(work=False)
     for attempt in range(1, 400):

@@ -138,7 +138,6 @@ class TestEvidenceFile:
             check_evidence_file(file)
         assert refused.value.field == field
 
-    @pytest.mark.slow
     def test_file_whose_genesis_is_not_the_trusted_one_is_rejected(self) -> None:
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         with pytest.raises(HashMismatch):

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from agentworld_core.consensus.equivocation import check_equivocation
 from agentworld_core.consensus.equivocation import offender_of as culprit
 from agentworld_core.consensus.events import (
@@ -120,7 +118,6 @@ class TestTimeoutBackoff:
         bench.hear(*(vote(name, R(5, 0), PREVOTE, None) for name in "cd"))
         assert self.wait(bench.effects) == timeouts.propose(0)
 
-    @pytest.mark.slow
     def test_new_height_resets_the_timeout(self) -> None:
         bench, timeouts = Bench(), Timeouts()
         bench.give(LeaseObserved(2, "c"))

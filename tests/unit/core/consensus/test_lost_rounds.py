@@ -20,6 +20,9 @@ from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
 from tests.unit.core.consensus.test_engine import sent_votes
 from tests.unit.core.consensus.test_links import delays, without
 
+pytestmark = pytest.mark.quick
+
+
 BODY = proposal("b", R(0, 0))
 HASH = BODY.proposal.block_hash
 

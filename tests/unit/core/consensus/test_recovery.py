@@ -26,6 +26,9 @@ from agentworld_core.errors import AgentWorldError
 from agentworld_core.messages import PRECOMMIT, PREVOTE, Proposal, Vote
 from tests.unit.core.consensus.bench import FOUR, Bench, R, only, proposal, vote
 
+pytestmark = pytest.mark.quick
+
+
 HEIGHT = 5
 EMPTY = VoteRecord()
 INTACT = VoteRecord(is_complete=True, first_height=3, last_height=4)

@@ -19,6 +19,8 @@ from agentworld_core.messages import PRECOMMIT, PREVOTE
 from tests.unit.core.consensus.bench import Bench, R, only, proposal, vote
 from tests.unit.core.consensus.test_engine import sent_votes
 
+pytestmark = pytest.mark.quick
+
 
 def test_restarted_validator_does_not_vote_twice_in_a_round() -> None:
     bench, body = Bench(), proposal("b", R(1, 0))

@@ -25,6 +25,9 @@ from agentworld_core.slow_links import SlowLink
 from tests.unit.core.consensus.bench import Bench, R, make_block, proposal, vote
 from tests.unit.core.membership.worlds import first_directory
 
+pytestmark = pytest.mark.quick
+
+
 ALL = ("a", "b", "c", "d")
 HELD = LeaseObservation(holder="b", term=1, expires_in_ms=9000)
 FIRST = R(1, 0)

@@ -151,7 +151,6 @@ def test_an_error_after_the_last_action_is_traced_to_its_cause(
     assert [failure.action for failure in proposer.assemble(jobs[5:]).failures] == [jobs[5]]
 
 
-@pytest.mark.slow
 def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer: Proposer) -> None:
     jobs, sizer = proposer.jobs(*[{"fuel": STEP_FUEL // 100}] * 120), BlockSizer()
     assemblies = []
@@ -162,7 +161,6 @@ def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer
     assert len(assemblies[-1].batch.actions) >= 0.9 * len(assemblies[0].batch.actions)
 
 
-@pytest.mark.slow
 def test_only_the_first_of_several_bursts_exceeds_the_fuel_of_a_block(proposer: Proposer) -> None:
     sizer, overflows = BlockSizer(), []
     for size in (130, 1, 130, 130):

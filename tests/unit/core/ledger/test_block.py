@@ -24,6 +24,8 @@ from tests.unit.core.ledger.chains import PARAMETERS, Chain, check_bundle, heade
 from tests.unit.core.membership.worlds import member, signed, successor, with_member
 from tests.unit.core.world.agents import action, register
 
+pytestmark = pytest.mark.quick
+
 
 def next_epoch(chain: Chain, name: str = "e") -> Directory:
     current = chain.state.directories[-1].directory

@@ -7,8 +7,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
-
 ROOT = Path(__file__).parents[4]
 
 PROGRAM = """
@@ -44,7 +42,6 @@ def _run(seed: str) -> str:
     return done.stdout
 
 
-@pytest.mark.slow
 def test_blocks_and_blobs_do_not_depend_on_the_hash_seed():
     one, other = _run("1"), _run("2")
     assert len(one.splitlines()) > 20

@@ -42,6 +42,9 @@ from tests.unit.core.ledger.chains import Chain, make_genesis
 from tests.unit.core.ledger.module_chain import module_chain
 from tests.unit.core.world.agents import action, register
 
+pytestmark = pytest.mark.quick
+
+
 FOUR = make_genesis().directory
 FOUR = dataclasses.replace(
     FOUR, members=tuple(dataclasses.replace(member, peer_id=f"peer-{member.member_id}") for member in FOUR.members)

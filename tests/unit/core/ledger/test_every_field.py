@@ -87,7 +87,6 @@ ERROR_FIELDS = {
 """For each changed part, the prefixes of the field that the error may name: the part, or the hash that covers it."""
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("part", ERROR_FIELDS)
 def test_any_change_without_new_signatures_is_rejected(level: Level, part: str) -> None:

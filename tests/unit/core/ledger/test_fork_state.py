@@ -329,7 +329,6 @@ def test_genesis_with_a_parent_state_that_is_not_cbor_is_rejected(chain: Chain) 
         check_genesis(fork_genesis(repacked(export_fork_state(chain.state), b"x")))
 
 
-@pytest.mark.slow
 def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(
     chain: Chain, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -48,7 +48,6 @@ def test_head_without_a_quorum_is_rejected():
         check_head(make_head(few), CHAIN.state.directory_at(6))
 
 
-@pytest.mark.slow
 def test_head_of_another_world_is_rejected():
     block = resign(dataclasses.replace(NEXT.block, world_id="borealis"), "a")
     head = make_head(BlockBundle(block=block, batch=NEXT.batch, certificate=make_certificate(block)))

@@ -21,7 +21,7 @@ def events(count: int, first: int = 1) -> list[WorldEvent]:
     ("count", "per_segment"),
     [
         *[(count, per) for count in (0, 1, 23, 24, 255, 256, 257) for per in (1, 24, 256)],
-        pytest.param(65_536, 65_535, marks=pytest.mark.slow),
+        (65_536, 65_535),
     ],
 )
 def test_segment_blobs_match_the_codec_and_round_trip(count, per_segment):

@@ -81,7 +81,6 @@ def test_governance_keys_exclude_revoked_keys():
     assert governance_of(dataclasses.replace(first, governance_threshold=3)).threshold == 3
 
 
-@pytest.mark.slow
 def test_segment_count_is_bounded_for_any_number_of_events():
     events = [WorldEvent(number + 1, 1, "", "module.emitted", {}) for number in range(2 * MAX_SEGMENTS + 1)]
     cut = segment_events(events, 1)

@@ -11,6 +11,8 @@ from agentworld_core.ledger.deadline import TARGET_MS, DeadlineExceeded
 from agentworld_core.ledger.pacing import SLOW_FOR_MS, STEP_DOWN_INTERVAL_MS, BlockSizer, SlowLeaderDetector
 from agentworld_core.world.modules.sandbox import SandboxFault
 
+pytestmark = pytest.mark.quick
+
 
 def record(
     sizer: BlockSizer, count: int, *, waiting: int, ms: int = 0, overflowed: bool = False, capacity: int | None = None

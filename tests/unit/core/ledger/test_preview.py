@@ -20,6 +20,8 @@ from tests.unit.core.ledger.costly import ALL_FUEL
 from tests.unit.core.ledger.test_assembly import Proposer
 from tests.unit.core.membership.worlds import signer, successor
 
+pytestmark = pytest.mark.quick
+
 
 @pytest.fixture
 def proposer() -> Proposer:

@@ -14,6 +14,9 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import first_directory, member, signed, successor
 from tests.unit.core.world.agents import register
 
+pytestmark = pytest.mark.quick
+
+
 NEW = ("e", "f", "g", "h")
 
 

@@ -12,6 +12,8 @@ from tests.unit.core.ledger.test_assembly import Proposer
 from tests.unit.core.world.modules.governed import LIMITS, GovernedWorld, failing
 from tests.unit.core.world.modules.test_batches import a_world, append_payload, batch_sizes, moves
 
+pytestmark = pytest.mark.quick
+
 
 def test_the_beat_is_charged_to_no_action():
     proposer = Proposer()

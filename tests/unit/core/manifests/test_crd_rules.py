@@ -22,6 +22,7 @@ def violations_of(manifest: dict[str, object]) -> str:
         return str(error)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("case", CREATION_CASES, ids=lambda case: case.name)
 def test_manifest_validation_matches_the_api_server(case: Case) -> None:
     """The tests in ``tests/chart`` ensure that every CRD rule is violated by at least one case."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import dataclasses
 
+import pytest
 from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.directory import DirectoryChanges, check_next_directory, next_directory
@@ -11,6 +12,9 @@ from agentworld_core.membership.rotation import Done, RefusedChange, Step, Wait
 from agentworld_core.messages import Directory, Member
 from agentworld_core.planning.member_changes import WantedMember, plan_members
 from tests.unit.core.membership.worlds import first_directory, member, signed
+
+pytestmark = pytest.mark.quick
+
 
 FOUR = first_directory({"a": 1, "b": 1, "c": 1, "d": 1})
 

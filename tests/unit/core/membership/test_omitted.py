@@ -26,6 +26,7 @@ def build_chain(rules: int) -> tuple[DirectoryChain, list[Revocation]]:
     return chain, statements
 
 
+@pytest.mark.quick
 def test_no_revoked_key_can_return_although_the_directories_stay_small() -> None:
     chain, _ = build_chain(7)
     last, scheduled = chain.verified[-1], ScheduledDirectory(chain.verified[0], "", 1)

@@ -12,6 +12,9 @@ from agentworld_core.membership.revocation import RevocationSet, check_revocatio
 from agentworld_core.messages import MAX_REVOKED
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement, successor
 
+pytestmark = pytest.mark.quick
+
+
 FOUR = {"a": 1, "b": 1, "c": 1, "d": 1}
 LEAKED = signer("a").key_id
 

@@ -31,6 +31,9 @@ from agentworld_core.membership.rotation import (
 from agentworld_core.messages import Directory, Revocation
 from tests.unit.core.membership.worlds import first_directory, signed, signer, statement
 
+pytestmark = pytest.mark.quick
+
+
 NODES = ("a", "b", "c", "d")
 OVERLAP = 10 * CONFIRM_TIMEOUT_MS
 

@@ -265,7 +265,6 @@ def test_manually_assigned_holder_starts_a_new_term() -> None:
     assert (a.view(103), a.is_held(103)) == ((2, "b"), False)
 
 
-@pytest.mark.slow
 def test_manually_cleared_lease_is_acquired_in_a_higher_term() -> None:
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     poll(a, store, 100)

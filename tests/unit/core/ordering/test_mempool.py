@@ -22,6 +22,9 @@ from agentworld_core.ordering.mempool import (
 from agentworld_core.planning.node_config import NodeConfig
 from tests.unit.core.ordering.actions import action, from_source
 
+pytestmark = pytest.mark.quick
+
+
 SIZE = len(encode(action("a", 1)))
 
 

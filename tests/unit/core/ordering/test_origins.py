@@ -38,7 +38,6 @@ def test_many_keys_are_split_into_messages_that_a_peer_accepts() -> None:
     assert {peers.get("gateway", key) for key, _, _ in keys} == {(2**63, 2**64 - 1)}
 
 
-@pytest.mark.slow
 def test_announcements_are_bounded_and_apply_to_their_peer_only(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(origins, "MAX_ENTRIES", 2)
     peers = PeerOrigins()

@@ -21,7 +21,6 @@ STEPS = st.lists(st.tuples(st.integers(0, 3000), st.sampled_from("abcde"), st.in
 ROOM = st.integers(1, 6)
 
 
-@pytest.mark.slow
 @given(RATES, STEPS, ROOM)
 def test_limiter_matches_a_reference_token_bucket_with_exact_fractions(limit, steps, room):
     limiter, now = RateLimiter(limit, max_sources=room), -5_000
@@ -63,7 +62,6 @@ def test_a_steady_rate_at_the_limit_is_never_refused(limit, count, start, spent)
         now += -(-count * 1000 // limit.per_second)
 
 
-@pytest.mark.slow
 @given(RATES, st.lists(st.tuples(st.integers(-(10**9), 3000), st.integers(1, 60)), max_size=40))
 def test_clock_that_stops_or_moves_backward_neither_adds_nor_removes_tokens(limit, steps):
     limiter, now, forward, sent = RateLimiter(limit), 0, 0, 0
@@ -91,7 +89,6 @@ def test_only_full_buckets_are_evicted_and_new_sources_wait_for_an_eviction() ->
     assert limiter.take("a", now_ms=4000) == 0, "a, who was forgotten, is a newcomer"
 
 
-@pytest.mark.slow
 def test_full_table_admits_new_sources_without_growing() -> None:
     limiter = RateLimiter(RateLimit(per_second=1, burst=1))
     for number in range(MAX_SOURCES):

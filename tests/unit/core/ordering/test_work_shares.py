@@ -150,6 +150,7 @@ def test_the_rests_end_when_the_light_agent_has_left():
     assert ACTIVE_MS // 2 < leader.rested_ms < ACTIVE_MS
 
 
+@pytest.mark.quick
 def test_throttled_actions_do_not_expire():
     leader = Leader({"ada": CHEAP, "busy": FULL}, expiry_ms=12_000)
     leader.send("busy", 250)

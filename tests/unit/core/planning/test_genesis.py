@@ -57,7 +57,6 @@ def test_too_few_governance_signers_are_rejected(text_snapshot: SnapshotAssertio
     assert str(caught.value) == text_snapshot
 
 
-@pytest.mark.slow
 def test_genesis_requires_peer_ids_governance_keys_and_validators() -> None:
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField, match="aurora-0"):

@@ -29,6 +29,9 @@ from tests.unit.core.ledger.test_genesis_modules import a_chain as module_world
 from tests.unit.core.manifests.samples import world
 from tests.unit.core.planning.test_genesis import keys, peer_ids
 
+pytestmark = pytest.mark.quick
+
+
 EXAMPLES = Path(__file__).parents[4] / "examples" / "modules"
 CODE = (EXAMPLES / "counter" / "counter.wasm").read_bytes()
 MANIFEST = json.loads((EXAMPLES / "counter" / "manifest.json").read_text())

@@ -19,6 +19,9 @@ from agentworld_core.planning.topology import Topology, plan_world
 from tests.unit.core.membership.worlds import first_directory, signer
 from tests.unit.core.planning.test_membership import GOVERNANCE, NAMES, manifest, ring, signing_key
 
+pytestmark = pytest.mark.quick
+
+
 HOUR = 3_600_000
 DAY = 24 * HOUR
 MONTHLY = {"interval": "720h"}

@@ -235,7 +235,6 @@ ACTIONS = st.builds(
 )
 
 
-@pytest.mark.slow
 @given(st.lists(st.lists(ACTIONS, max_size=8), max_size=5))
 def test_steps_are_deterministic_their_events_rebuild_the_state_and_no_action_succeeds_twice(batches):
     world, twin = World(), World()
@@ -288,7 +287,6 @@ def test_replay_rejects_a_gap_in_the_event_ids():
         apply_event(draft, world.events[2])
 
 
-@pytest.mark.slow
 def test_reading_a_state_without_the_meta_record_fails():
     with pytest.raises(MalformedEncoding):
         read_meta(a_world_of("ada").tree.update({b"meta": None}))

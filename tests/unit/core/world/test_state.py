@@ -39,7 +39,6 @@ RECORDS = st.one_of(
 )
 
 
-@pytest.mark.slow
 @given(RECORDS)
 def test_every_record_round_trips_through_its_encoding(record):
     encoded = record.encode()

@@ -21,6 +21,9 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.quick
+
+
 NODE = Path(__file__).parents[4] / "node"
 RECORDED = Path(__file__).with_name("texts.json")
 WORLD = "agentworld_core/world/"
@@ -173,7 +176,7 @@ def _template_of(text: ast.expr) -> str:
     return str(text.value) if isinstance(text, ast.Constant) else ""
 
 
-@pytest.mark.quick
+@pytest.mark.slow
 def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
     recorded, current = set(json.loads(RECORDED.read_text(encoding="utf-8"))), _frozen_texts(_read_sources(NODE))
     current |= _texts_of_library_in_c()
@@ -188,6 +191,7 @@ def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
     )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("path", "phrase"),
     [

@@ -53,7 +53,6 @@ def numbered(count: int, *, start: int = 0) -> dict[bytes, bytes]:
     return {b"agent/%06d" % number: b"value-%d" % number * 10 for number in range(start, start + count)}
 
 
-@pytest.mark.slow
 @given(CONTENTS, st.randoms(use_true_random=False))
 def test_the_root_depends_on_every_entry_but_not_on_the_order_of_edits(contents, chance):
     straight = Tree.of(contents)
@@ -75,7 +74,6 @@ def test_the_root_depends_on_every_entry_but_not_on_the_order_of_edits(contents,
         assert straight.update({key: None}).root != straight.root
 
 
-@pytest.mark.slow
 @given(CONTENTS, CONTENTS)
 def test_an_update_gives_the_same_content_as_the_same_edits_of_a_dict(before, changes):
     edits: dict[bytes, bytes | None] = {key: None if len(value) < 20 else value for key, value in changes.items()}
@@ -103,7 +101,6 @@ SPLITTING = st.lists(
 )
 
 
-@pytest.mark.slow
 @given(SPLITTING, SPLITTING)
 def test_updates_give_the_root_of_a_tree_built_from_scratch_and_changes_lists_the_differences(edits, others):
     one = Tree.empty()
@@ -130,7 +127,6 @@ def test_one_update_can_collapse_an_inner_node_and_add_keys_next_to_it():
     assert len(nodes_of(tree)) == 1
 
 
-@pytest.mark.slow
 @given(CONTENTS, st.binary(max_size=4) | st.text("ab/", max_size=5).map(str.encode), st.data())
 def test_items_yields_the_keys_with_a_prefix_or_after_any_key_in_order(contents, prefix, data):
     tree, items = Tree.of(contents), sorted(contents.items())
@@ -160,7 +156,6 @@ def test_an_update_that_changes_nothing_returns_the_same_tree():
     assert tree.update({b"agent/000007": tree.get(b"agent/000007"), b"absent": None}) is tree
 
 
-@pytest.mark.slow
 def test_an_edit_rewrites_only_a_few_nodes_even_in_a_large_tree():
     for size in (1_000, 20_000):
         tree = Tree.of(numbered(size))
@@ -170,7 +165,6 @@ def test_an_edit_rewrites_only_a_few_nodes_even_in_a_large_tree():
         assert sum(map(len, new)) < 8 * LEAF_LIMIT
 
 
-@pytest.mark.slow
 def test_an_insertion_rewrites_only_a_few_nodes_even_with_adversarial_keys():
     # The worst case for content-defined chunking: a tree that ended a chunk where the low bits of a key's hash are zero
     # would find no boundary among these keys.
@@ -190,7 +184,6 @@ def test_nodes_match_the_codec_and_only_a_leaf_with_a_single_entry_exceeds_the_s
             assert sum(len(key) + len(value) for key, value in zip(node.keys, node.values, strict=True)) <= LEAF_LIMIT
 
 
-@pytest.mark.slow
 def test_a_tree_that_branches_at_every_half_byte_of_the_longest_key_can_be_edited():
     path = bytes(range(1, MAX_KEY_BYTES + 1))
     entries = {path: b"end"}

@@ -14,6 +14,9 @@ from agentworld_core.hashing import content_id
 from agentworld_core.world.errors import InvalidProof
 from agentworld_core.world.tree import StateProof, Tree, verify_proof
 
+pytestmark = pytest.mark.quick
+
+
 KEYS = st.binary(min_size=1, max_size=6) | st.text("ab/", min_size=1, max_size=10).map(str.encode)
 CONTENTS = st.dictionaries(KEYS, st.integers(0, 1500).map(bytes), max_size=40)
 

@@ -30,6 +30,9 @@ from tests.unit.node.material import settings_of
 from tests.unit.node.rig import background_tasks
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 QUICK: dict[str, Any] = {"backoff_ms": 100, "max_backoff_ms": 100, "max_attempts": 3, "timeout_ms": 120_000}
 
 

@@ -37,7 +37,6 @@ async def start(world: MemoryWorld, *names: str, **others: object) -> None:
     await world.start(*names)
 
 
-@pytest.mark.slow
 async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         await start(world, "v0", "v1")
@@ -53,7 +52,6 @@ async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_pa
         assert counters(second).accepted == 0
 
 
-@pytest.mark.slow
 async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world)
@@ -65,7 +63,6 @@ async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_
         await eventually(lambda: counters(world.nodes["v1"]).delivered, what="an alert about the silence of v0")
 
 
-@pytest.mark.slow
 async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_resolved(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, reconcileLease=str(tmp_path / "reconcile.json"))
@@ -91,7 +88,6 @@ async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_reso
         assert not delivery.open
 
 
-@pytest.mark.slow
 async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, suspended=["v1"])
@@ -242,7 +238,6 @@ def test_alerts_are_not_resolved_while_the_node_cannot_evaluate_them(parts: Part
     assert ends == [], "without a quorum nobody compares, and with a full disk this node may be behind"
 
 
-@pytest.mark.slow
 def test_shortened_interval_does_not_make_the_comparison_overdue_immediately(parts: Parts) -> None:
     parts.compare(v1="in_sync")
     assert parts.pass_time(50) == []

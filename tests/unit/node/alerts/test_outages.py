@@ -23,8 +23,6 @@ from tests.simulation.nodes.loop import SimulatedLoop
 from tests.unit.node.alerts.test_service import signed_command
 from tests.unit.node.material import settings_of
 
-pytestmark = pytest.mark.slow
-
 
 class Validator:
     """An alert service whose problems (``codes``) and sinks (``behaviors``) a test controls."""

@@ -231,7 +231,6 @@ def test_delivery_of_a_replaced_alert_leaves_the_newer_one_queued(queue):
     assert conserved(queue)
 
 
-@pytest.mark.slow
 def test_redelivery_backs_off_exponentially_up_to_a_limit(queue):
     queue.accept(alerts(1), ["log"], max_waiting=1, now_ms=0)
     minute, replayed = 60_000, []

@@ -136,6 +136,7 @@ async def test_invalid_command_is_refused(
         assert caught.value.message == text_snapshot
 
 
+@pytest.mark.quick
 async def test_manual_commands_redeliver_drop_and_test_sinks(
     start: Start, alone: MemoryWorld, receiver: Receiver
 ) -> None:
@@ -170,7 +171,6 @@ async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(
     assert state.decision == text_snapshot
 
 
-@pytest.mark.slow
 async def test_gateway_refers_alert_requests_to_a_validator(
     alone: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:

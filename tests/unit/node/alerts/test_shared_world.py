@@ -40,7 +40,6 @@ def open_alerts(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
     return {subject: item.alert for subject, item in world.nodes[name].node.alerts.delivery.open.items()}
 
 
-@pytest.mark.slow
 async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(
     world: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -74,6 +73,7 @@ async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_th
     assert open_alerts(world, "c-0")[subject].message.endswith("agentworld evidence")
 
 
+@pytest.mark.quick
 async def test_commands_report_that_a_shared_world_has_no_leader(
     world: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -314,7 +314,6 @@ async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
     assert "GEHEIM" not in (await refusal("http://hooks.invalid/hook")).message
 
 
-@pytest.mark.slow
 async def test_loopback_address_bypasses_the_proxy(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     await send("alertmanager", receiver.url)

@@ -36,6 +36,9 @@ from tests.unit.node.material import WORLD, agent, signer
 from tests.unit.node.running import get
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 __all__ = ["clients", "clock"]
 
 

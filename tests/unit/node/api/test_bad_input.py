@@ -111,7 +111,6 @@ def operations(method: str) -> list[tuple[str, list[dict[str, Any]]]]:
     return [(path, found[method]["parameters"]) for path, found in paths.items() if method in found]
 
 
-@pytest.mark.slow
 async def test_odd_parameter_values_are_refused_or_harmless_on_every_endpoint(port: int) -> None:
     body = encode(Actions(()))
     asked = 0
@@ -157,6 +156,7 @@ async def test_unknown_or_invalid_parameter_or_path_is_named_in_the_error(port: 
     assert refusal(*await raw(port, get(target)))["field"] == field
 
 
+@pytest.mark.quick
 async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
     checked = []
     for method in ("get", "post"):
@@ -221,7 +221,6 @@ async def test_wrong_content_type_or_encoding_is_refused(
     assert (answer[0], refusal(*answer)["field"]) == (status, field)
 
 
-@pytest.mark.slow
 async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port: int) -> None:
     body = encode(Actions(()))
     assert await raw(port, post("/v1/actions", gzip.compress(body), Content_Encoding="gzip")) == (
@@ -238,6 +237,7 @@ async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port: i
 SPACED_JSON = b'{"actions": []' + b" " * 100_000 + b"}"
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(
     ("encoding", "body", "status"),
     [
@@ -265,6 +265,7 @@ async def test_the_body_of_a_refused_request_is_not_decompressed(port: int, path
     assert answers.endswith(b"ok\n")
 
 
+@pytest.mark.quick
 async def test_a_header_that_is_too_long_gets_a_json_error_that_does_not_quote_it(port: int) -> None:
     status, body = await raw(port, get("/v1/head", Cookie="secret" * 2100))
     assert "cookies" in refusal(status, body)["remedy"]
@@ -401,6 +402,7 @@ async def test_client_disconnect_during_a_blocked_write_is_not_logged(caplog: py
     assert not caplog.records
 
 
+@pytest.mark.quick
 async def test_head_request_has_the_status_of_get_and_no_body(port: int) -> None:
     for path, methods in openapi_document(OPERATIONS)["paths"].items():
         if "get" in methods and path != "/v1/events":
@@ -450,7 +452,6 @@ async def test_malformed_irrelevant_headers_are_ignored(port: int) -> None:
         assert status == 200
 
 
-@pytest.mark.slow
 async def test_invalid_last_event_id_is_refused(port: int) -> None:
     """Starting at the head instead would silently skip events."""
     for last in ("-1", "x", "1.5", "9" * 19, "9" * 400, "\x80"):

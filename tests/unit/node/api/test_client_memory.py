@@ -127,7 +127,6 @@ def evictions(node: RunningNode) -> int:
     return node.server.connections.evictions.total()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize(
     ("path", "accept", "addresses"),
@@ -175,7 +174,6 @@ async def test_a_response_larger_than_the_budget_is_sent(http: Http, monkeypatch
     assert len((await http.get("/v1/state?prefix=object/"))[1]["entries"]) == 50
 
 
-@pytest.mark.slow
 async def test_live_streams_share_one_copy_of_a_block(http: Http, node: RunningNode, clients: Clients) -> None:
     for query in ("", "?agent=ada"):
         for _ in range(CLIENTS // 2):
@@ -186,6 +184,7 @@ async def test_live_streams_share_one_copy_of_a_block(http: Http, node: RunningN
     assert evictions(node) == 0
 
 
+@pytest.mark.quick
 async def test_a_live_stream_misses_nothing_while_the_budget_is_full(
     http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -263,7 +262,6 @@ async def test_unfinished_and_oversized_requests_are_bounded(
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("kind", ["small", "large", "unfinished"])
@@ -310,7 +308,6 @@ async def test_a_socket_stops_reading_while_its_client_does_not_read_and_then_an
     await sending
 
 
-@pytest.mark.slow
 async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http: Http, clients: Clients) -> None:
     await commit_objects(http)
     large_request = post(bytes(MIB // 2))
@@ -362,7 +359,6 @@ async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
     assert len(node.node.ledger._recent_receipts) == 1
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_budget")
 async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
     http: Http, node: RunningNode, clients: Clients
@@ -383,7 +379,6 @@ async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
         await door.close()
 
 
-@pytest.mark.slow
 async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
     ada = agent("ada")
     actions = [ada.act("agent.register", {"position": [0, 0]})]

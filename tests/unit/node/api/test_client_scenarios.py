@@ -27,7 +27,7 @@ from tests.unit.node.material import Material, peer_id, signer
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 Call = Callable[..., Awaitable[Any]]
 

@@ -46,7 +46,6 @@ async def invoke(*words: str) -> Result:
     return await asyncio.to_thread(CliRunner().invoke, app, ["consensus", "status", *words])
 
 
-@pytest.mark.slow
 async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
         leader = await eventually(world.leader, what="a leader")
@@ -79,7 +78,6 @@ async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: Sna
         assert len(shown.output.splitlines()) <= 24, "one screen"
 
 
-@pytest.mark.slow
 async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -111,7 +109,6 @@ async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
         assert found["verdict"]["stalled"] is False
 
 
-@pytest.mark.slow
 async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
     """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
@@ -144,7 +141,6 @@ async def test_unknown_local_node_is_refused(tmp_path: Path, monkeypatch: pytest
     assert result.exit_code == FAILED
 
 
-@pytest.mark.slow
 async def test_unresponsive_node_is_reported_after_a_timeout(
     monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

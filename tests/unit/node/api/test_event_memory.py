@@ -26,7 +26,6 @@ def make_segment(count: int) -> EventSegment:
     return EventSegment(tuple(WorldEvent(number, 1, "", "a.b", {"x": [number, b"\x01"]}) for number in range(count)))
 
 
-@pytest.mark.slow
 async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path: Path) -> None:
     parameters = replace(PARAMETERS, max_batch_actions=32, max_batch_bytes=2**20, journal_events_per_segment=4096)
     chain, data = Chain(make_genesis(parameters=parameters)), [[]] * 8000
@@ -60,7 +59,6 @@ def test_malformed_lists_of_items_are_refused() -> None:
             list(decode_items(WorldEvent, wrong, container=EventSegment))
 
 
-@pytest.mark.slow
 async def test_a_past_state_is_rebuilt_without_holding_its_records_decoded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -87,6 +87,7 @@ class TestPastStates:
         assert body["error"]["message"] == text_snapshot
         assert error_of(await http.get("/v1/state?height=-1")) == (400, "invalid_field", "height")
 
+    @pytest.mark.quick
     async def test_cache_of_past_states_is_bounded(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -96,7 +97,6 @@ class TestPastStates:
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
         assert list(node.node.past_states._cache) == [2, 3]
 
-    @pytest.mark.slow
     async def test_gateway_fetches_pruned_blocks_from_peers(self, alone: MemoryWorld) -> None:
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)
@@ -218,7 +218,6 @@ async def test_a_list_ends_at_a_limit_and_the_client_table_has_the_rows_of_all_p
         assert await client.table(["agent.moved", "object.*"], start=3, to=3) == rows[1:2]
 
 
-@pytest.mark.slow
 async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
     class Block(dict):
         """A plain dict cannot be referenced weakly."""

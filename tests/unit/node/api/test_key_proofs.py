@@ -85,7 +85,6 @@ def with_other_key():
     return Agent(signer("other"), world_id=WORLD, actor_id="ada")
 
 
-@pytest.mark.slow
 @both_ways
 async def test_idle_sockets_polls_and_stalled_uploads_leave_room_for_the_owner(holder, monkeypatch):
     monkeypatch.setattr(agent_requests, "GRACE_SECONDS", 3600)
@@ -148,6 +147,7 @@ async def test_sockets_of_a_replaced_key_lose_the_share(holder, monkeypatch):
     assert await holder.ask("socket", move(new)) == ["committed"]
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("route", ROUTES)
 async def test_only_new_actions_of_the_key_cost_the_agents_credits(low_rate, holder, route):
     ada = agent("ada")

@@ -2,8 +2,13 @@
 
 from __future__ import annotations
 
+import pytest
+
 from agentworld_node.api.open_proposals import OpenProposals
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld
+
+pytestmark = pytest.mark.quick
+
 
 CHANGES = {"patch": [{"set": {"path": ["motto"], "value": "onward"}}]}
 

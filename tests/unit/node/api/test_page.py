@@ -91,7 +91,6 @@ async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(
     assert notice == text_snapshot
 
 
-@pytest.mark.slow
 @needs_nodejs
 @pytest.mark.parametrize("script", ["page.test.mjs", "numbers.test.mjs"])
 def test_page_modules_pass_their_nodejs_tests(tmp_path: Path, script: str) -> None:

@@ -95,7 +95,6 @@ async def test_providers_include_verified_holders_and_dht_results(world: MemoryW
     assert [(peer["peer_id"], peer["proved"]) for peer in found["providers"]] == [("far", False)]
 
 
-@pytest.mark.slow
 async def test_snapshot_provider_is_found_through_discovery_alone(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -25,6 +25,9 @@ from tests.unit.node.material import WORLD, Material
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 REFERENCE = Path(__file__).parents[4] / "docs/reference/http-api.md"
 
 
@@ -51,6 +54,7 @@ def test_the_documented_signature_is_the_real_one():
     assert not [name for name, value in lines.items() if f"{name}: {value}" not in reference]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("limit", ["MAX_PAGE_BLOCKS", "MAX_PAGE_BYTES"])
 async def test_a_page_of_events_ends_at_a_limit_and_the_next_one_continues(ada, monkeypatch, limit):
     await ada.act("agent.move", to=[1, 1])

@@ -52,7 +52,6 @@ async def test_no_action_overtakes_a_request_that_fails(world, stage, has_socket
 
 
 @pytest.mark.parametrize("seed", [*range(2), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(2, 60))])
-@pytest.mark.slow
 async def test_calls_of_every_kind_keep_their_order_through_random_faults(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(submit, "SUBMIT_CHUNK", 2)
     choices, limits = random.Random(seed), {"rate_limit_per_second": 5, "rate_limit_burst": 3} if seed % 2 else {}
@@ -82,6 +81,7 @@ async def test_calls_of_every_kind_keep_their_order_through_random_faults(tmp_pa
             await assert_executed(node, [action for action in actions if action.actor_id == agent.actor_id])
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("fault", [at("handshake", "hang"), at("action", "hang", 1)], ids=["handshake", "action"])
 async def test_a_batch_does_not_overtake_an_action_on_a_socket_that_hangs(world, fault):
     node, ada, _ = world

@@ -80,7 +80,6 @@ async def test_both_routes_give_the_same_result(world):
 
 @pytest.mark.parametrize("fault", ["cut", "half", "hang"])
 @pytest.mark.parametrize(("stage", "count"), [*((stage, 1) for stage in STAGES), ("action", 4), ("result", 4)])
-@pytest.mark.slow
 async def test_a_broken_connection_loses_repeats_and_reorders_nothing(world, stage, count, fault):
     node, ada, _ = world
     async with (

@@ -55,7 +55,6 @@ KEYS = st.text("abq", min_size=1, max_size=4).map(str.encode)
 STATES = st.dictionaries(KEYS, st.sampled_from([encode_value(1), encode_value("x" * 1500), encode_value("y" * 1500)]))
 
 
-@pytest.mark.slow
 @given(STATES, STATES, st.text("abq", max_size=2), st.text("abq", max_size=3))
 def test_diff_page_has_exactly_the_changed_keys_in_its_range(
     earlier: dict[bytes, bytes], changes: dict[bytes, bytes], prefix: str, after: str
@@ -84,7 +83,6 @@ def test_cost_of_an_event_filter_does_not_grow_with_its_kinds() -> None:
     assert lines_for(200) < 2 * lines_for(1)
 
 
-@pytest.mark.slow
 @given(st.lists(st.sampled_from(["*", "lake.*", "lake.c*", "lake", "lake.caught", "module.*", "l*"]), min_size=1))
 def test_event_filter_matches_the_same_kinds_as_is_one_of(kinds: list[str]) -> None:
     for name in ("lake", "lake.caught", "lake.grown", "shop.sold"):
@@ -125,7 +123,6 @@ SCHEMAS = st.recursive(
 )
 
 
-@pytest.mark.slow
 @given(SCHEMAS, VALUES)
 def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str, Any], default: Any) -> None:
     payload: Any = {"properties": {"x": {**schema, "default": default}}}

@@ -19,6 +19,9 @@ from tests.unit.client.governing import assign_key
 from tests.unit.node.api.routes import TEAM, TICKET_KEY, WITH_TICKETS, TurnedAway, open_gate, ticket
 from tests.unit.node.material import WORLD, now_ms
 
+pytestmark = pytest.mark.quick
+
+
 HOUR_MS = 3_600_000
 
 
@@ -42,6 +45,7 @@ async def test_a_revocation_separates_tickets_whatever_their_clocks_say(gate):
     await gate.open(TICKET_KEY.issue(WORLD, "ada", now_ms=now_ms() - HOUR_MS, serial=record.serial))
 
 
+@pytest.mark.slow
 async def test_a_ban_that_is_lifted_while_the_control_plane_is_down_revives_no_ticket(gate):
     await gate.ban("ada")
     await gate.ban("eve")

@@ -71,7 +71,6 @@ async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
         yield node
 
 
-@pytest.mark.slow
 async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
     async with town.client() as client:
         everybody = await client.rows("town", "players")
@@ -85,7 +84,6 @@ async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
             assert (await inspector.state(f"row/town/players/{name}"))["value"] == {"gold": len(name)}
 
 
-@pytest.mark.slow
 @pytest.mark.real_time
 @needs_nodejs
 async def test_javascript_client_reads_and_proves_rows(town: RunningNode, tmp_path: Path) -> None:
@@ -121,7 +119,6 @@ async def inspect_rows(town: RunningNode, *words: str) -> Any:
     return await asyncio.to_thread(both)
 
 
-@pytest.mark.slow
 async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_snapshot: SnapshotAssertion) -> None:
     found, _ = await inspect_rows(town)
     assert found["tables"] == [{"module": "town", "table": "players", "rows": 303}]

@@ -607,7 +607,6 @@ class TestApiContract:
         assert "division" not in body["error"]["message"]
         assert "ZeroDivisionError" in caplog.text
 
-    @pytest.mark.slow
     async def test_generic_signing_reproduces_the_signature_of_an_action(self) -> None:
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         assert sign(action, signer("ada")).signature == action.signature

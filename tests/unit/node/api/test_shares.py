@@ -228,6 +228,7 @@ async def stalled_uploads(url: str, token: str, *, count: int, path: str = "/v1/
             writer.transport.abort()
 
 
+@pytest.mark.quick
 async def test_an_agent_loses_borrowed_memory_as_soon_as_another_client_needs_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -424,6 +425,7 @@ class TestStateOfAgents:
                 offered[token] = [kind for kind in kinds if kind.startswith("object.")]
             assert offered == {"ada": [], "players": ["object.create", "object.update", "object.delete"]}
 
+    @pytest.mark.quick
     async def test_the_mail_of_an_agent_has_a_quota_that_clearing_frees(self, tmp_path: Path) -> None:
         eve, ada = agent("eve"), agent("ada")
 
@@ -439,7 +441,6 @@ class TestStateOfAgents:
             assert await outcomes(node, "ada", clearing) == ["ok"] * 2
             assert await outcomes(node, "eve", mail(eve, 3)) == ["ok"] * 2 + ["agent_quota"]
 
-    @pytest.mark.slow
     async def test_with_rules_for_objects_an_agent_has_a_quota_that_deleting_frees(self, tmp_path: Path) -> None:
         (tmp_path / "boats.py").write_text(script('on("object.create")', "pass"))
         genesis = World(tmp_path / "boats.py")._chain.genesis
@@ -458,7 +459,6 @@ class TestStateOfAgents:
             assert await outcomes(node, "eve", actions) == ["agent_quota", "ok"]
             assert await outcomes(node, "eve", [eve.act("object.update", growing)]) == ["ok"]
 
-    @pytest.mark.slow
     @pytest.mark.parametrize(
         ("decorator", "body", "is_used"),
         [

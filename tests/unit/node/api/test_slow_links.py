@@ -123,7 +123,6 @@ async def test_an_upload_may_take_longer_than_both_timeouts_and_is_sent_once(nod
     assert link.uploaded_bytes < 1_600_000
 
 
-@pytest.mark.slow
 async def test_the_gateway_gives_up_a_body_that_trickles(node, large_actions):
     async with throttled(node, rate=400) as link, GatewayClient(link.url, patience=0, request_timeout=0) as client:
         with pytest.raises(GatewayError, match="less than 32 KiB in 30 s"):
@@ -131,7 +130,6 @@ async def test_the_gateway_gives_up_a_body_that_trickles(node, large_actions):
     assert link.uploaded_bytes < 30_000
 
 
-@pytest.mark.slow
 async def test_actions_that_queue_on_a_socket_are_sent_once(node, large_actions):
     async with throttled(node, rate=20_000) as link, GatewayClient(link.url, request_timeout=20) as client:
         await asyncio.gather(*(client.submit([action]) for action in large_actions))

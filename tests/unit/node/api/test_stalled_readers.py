@@ -32,7 +32,6 @@ async def connect(url: URL) -> socket.socket:
     return client
 
 
-@pytest.mark.slow
 async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not() -> None:
     open_: set[str | None] = set()
 

@@ -20,7 +20,7 @@ from tests.unit.node.conftest import ALONE
 from tests.unit.node.material import Material, signer
 from tests.unit.node.running import RunningNode, get, memory_world
 
-pytestmark = [pytest.mark.slow, pytest.mark.real_time, needs_nodejs]
+pytestmark = [pytest.mark.real_time, needs_nodejs]
 
 READER = """
 import { follow, Prover, rows, toJson } from "agent-world";

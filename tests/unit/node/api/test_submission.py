@@ -60,6 +60,7 @@ def move(actor, step=0):
 
 
 class TestAccess:
+    @pytest.mark.quick
     async def test_a_client_needs_a_token_with_a_role_and_a_known_host(self, gate):
         await gate.start()
         (action,) = life(agent("ada"))
@@ -69,6 +70,7 @@ class TestAccess:
                 await gate.ask(action, token=token, headers=headers)
         assert not gate.has(action)
 
+    @pytest.mark.quick
     @pytest.mark.usefixtures("no_periodic_check")
     async def test_tls_serves_submissions_and_ends_the_plain_connections(self, gate):
         await gate.start()
@@ -84,7 +86,6 @@ class TestAccess:
     @pytest.mark.usefixtures("no_periodic_check")
     @pytest.mark.parametrize("moment", ["before", "in the queue", "in a pause"])
     @pytest.mark.parametrize("cause", ["revocation", "lower role", "expiry", "ticket expiry", "new ticket key"])
-    @pytest.mark.slow
     async def test_a_client_that_loses_its_right_submits_nothing_more(self, gate, monkeypatch, cause, moment):
         has_ticket, expires_at = "ticket" in cause, now_ms() + 3_600_000
         await gate.start(players=WITH_TICKETS if has_ticket else None)

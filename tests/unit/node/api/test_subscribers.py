@@ -66,7 +66,6 @@ def chain() -> Chain:
     return made
 
 
-@pytest.mark.slow
 async def test_indexed_search_matches_a_full_scan(tmp_path: Path, chain: Chain) -> None:
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)

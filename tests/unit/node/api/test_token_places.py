@@ -8,6 +8,9 @@ from agentworld_core.access import Role
 from agentworld_core.planning.node_config import NodeSettings
 from agentworld_node.api.token_places import describe_token_places
 
+pytestmark = pytest.mark.quick
+
+
 CLUSTER = {"tokenSecrets": "games/shop-token-", "reconcileLease": "shop-reconcile", "secretsFolder": "/etc/sinks"}
 LOCAL = {"reconcileLease": "/w/reconcile.json", "secretsFolder": "/w/secrets"}
 TOKENS = [

@@ -52,7 +52,6 @@ def thrown_message(printed: str) -> str:
     return re.findall(r"^\w*Error(?: \[\w+\])?: (.*)", printed, re.MULTILINE)[0]
 
 
-@pytest.mark.slow
 async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
     headings = ("Create an agent", "Verify responses with proofs")
     programs = [code_block(heading, "js", page="docs/guides/typescript-agents.md") for heading in headings]
@@ -68,7 +67,6 @@ async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_pat
         assert (await una.view())["active"]
 
 
-@pytest.mark.slow
 async def test_prover_refuses_a_gateway_with_another_genesis(
     node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -112,7 +110,6 @@ await readKey("no key");
     assert thrown_message(printed) == text_snapshot
 
 
-@pytest.mark.slow
 async def test_concurrent_actions_of_an_agent_are_committed_in_call_order(node: RunningNode, tmp_path: Path) -> None:
     program = f"""
 import {{ Agent, get, makeKey }} from "agent-world";
@@ -129,7 +126,6 @@ console.log((await get("{node.url}/v1/state/object/diary")).value.data[0]);
     assert await run(tmp_path, program) == (0, "true\n39\n")
 
 
-@pytest.mark.slow
 async def test_a_refusal_has_a_code_and_an_action_with_unknown_outcome_is_committed_once(
     node: RunningNode, tmp_path: Path
 ) -> None:
@@ -147,7 +143,6 @@ console.log((await ivy.submit(action)).height, (await ivy.submit(action)).height
         assert await run(tmp_path, program) == (0, "true unauthorized\n1 1\n")
 
 
-@pytest.mark.slow
 async def test_large_integers_are_exact_in_responses_and_events(tmp_path: Path) -> None:
     said = {"gold": 2**60 + 1, "silver": 7}
 
@@ -175,7 +170,6 @@ for await (const {{ events }} of follow({{ gateway: "{gateway}", from: 1 }})) {{
     assert printed == (0, f'{read} {read} {{"gold":1152921504606846977,"silver":7}}\n')
 
 
-@pytest.mark.slow
 async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Path) -> None:
     async def stream(request: web.Request) -> web.StreamResponse:
         start = int(request.query["from"])
@@ -202,7 +196,6 @@ for await (const {{ height }} of follow({{ gateway: "{server.url}/", from: 5, ki
     assert [path for _, path, _ in server.requests] == [f"/v1/events?from={start}&kind=lake.*" for start in (5, 8)]
 
 
-@pytest.mark.slow
 async def test_retries_stop_after_five_minutes(tmp_path: Path) -> None:
     asked: list[str] = []
 

@@ -7,7 +7,7 @@ import pytest
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, needs_nodejs]
+pytestmark = [pytest.mark.real_time, needs_nodejs]
 
 PROGRAM = """
 import assert from "node:assert/strict";

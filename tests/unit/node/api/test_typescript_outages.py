@@ -17,7 +17,7 @@ from tests.unit.node.api.test_typescript_client import FAST_RETRIES, run
 from tests.unit.node.api.test_typescript_socket import NO_BACKOFF, PRELUDE, executed_messages
 from tests.unit.node.running import RunningNode
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, needs_nodejs]
+pytestmark = [pytest.mark.real_time, needs_nodejs]
 
 FAILURES = ("502", "503", "504", "429", "cut", "half")
 # For programs that replace `fetch`, and so open no connection.

@@ -13,7 +13,7 @@ from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run
 from tests.unit.node.running import MemoryWorld, RunningNode
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow, needs_nodejs]
+pytestmark = [pytest.mark.real_time, needs_nodejs]
 
 # `write` submits actions without awaiting them, and checks that each was executed once and in the order of the calls.
 PRELUDE = """

@@ -55,7 +55,6 @@ def test_damage_is_reported_with_the_name_of_the_segment(cause: str) -> None:
     assert caught.value.field == NAME.relative_path
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("size", [MAX_SEGMENT_BYTES // 2, 8 * MAX_SEGMENT_BYTES], ids=["empty blobs", "large"])
 def test_an_oversized_segment_is_refused_within_bounded_memory(size: int) -> None:
     data = gzip.compress(START + b"\xff" * 4 + bytes(size), 1)

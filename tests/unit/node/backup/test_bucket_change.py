@@ -28,7 +28,7 @@ from tests.unit.node.running import MemoryWorld
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 OTHER = dataclasses.replace(SPEC, prefix="other")
 KEYS, NEW_KEYS = SealedKeys(name="1-ab", data="YWJj"), SealedKeys(name="2-cd", data="ZGVm")

@@ -10,6 +10,9 @@ from agentworld_core.errors import TooLarge
 from agentworld_core.hashing import content_id
 from agentworld_node.backup.hash_index import MAX_TABLE_BYTES, HashIndex, Table, tables_for
 
+pytestmark = pytest.mark.quick
+
+
 GENESIS = UNKNOWN = "ab" * 32
 
 
@@ -51,6 +54,7 @@ def test_few_tables_cover_each_page_once(pages: int) -> None:
     assert len(tables) <= 16 * len(f"{pages:x}")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("old_pages", [0, 21])
 async def test_every_blob_is_found_and_a_second_node_writes_nothing(old_pages: int) -> None:
     store, pages = DictStore(), range(old_pages, 275)

@@ -181,7 +181,6 @@ async def test_oversized_objects_are_rejected(store: ObjectStore, text_snapshot:
     assert "directories/000002" in caught.value.field
 
 
-@pytest.mark.slow
 async def test_the_total_size_of_key_backups_and_revocations_is_limited(
     store: ObjectStore, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

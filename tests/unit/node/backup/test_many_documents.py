@@ -10,7 +10,7 @@ from tests.unit.node.backup.test_scan import damage, fill
 from tests.unit.node.backup.test_segments import Bucket
 from tests.unit.node.backup.test_uploader import SPEC
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 bucket, ledgers = test_segments.bucket, test_segments.ledgers
 

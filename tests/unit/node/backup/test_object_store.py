@@ -198,7 +198,6 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     assert last == page
 
 
-@pytest.mark.slow
 async def test_an_unreachable_endpoint_is_reported(
     secrets: Path, unused_tcp_port: int, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -206,7 +205,6 @@ async def test_an_unreachable_endpoint_is_reported(
     assert await problem(away, secrets) == text_snapshot
 
 
-@pytest.mark.slow
 async def test_an_untrusted_certificate_is_reported(
     secrets: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -228,7 +226,6 @@ async def test_an_untrusted_certificate_is_reported(
     assert says == text_snapshot
 
 
-@pytest.mark.slow
 async def test_a_port_without_tls_is_reported_as_a_tls_error(store: Store, secrets: Path) -> None:
     assert "failed the TLS handshake" in await problem(spec(store.url.replace("http:", "https:")), secrets)
 
@@ -251,7 +248,6 @@ async def test_aws_environment_variables_do_not_override_the_manifest(
     assert "X-Amz-Security-Token" not in put.headers
 
 
-@pytest.mark.slow
 async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(
     store: Store, secrets: Path, text_snapshot: SnapshotAssertion
 ) -> None:

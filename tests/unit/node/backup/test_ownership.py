@@ -220,6 +220,7 @@ async def test_crash_before_any_request_changes_no_outcome(drill: Drill, victim:
             break
 
 
+@pytest.mark.quick
 async def test_takeover_that_crosses_an_objection_leaves_no_second_owner(drill: Drill) -> None:
     original, copy = await drill.original(), drill.site(COPY)
 
@@ -337,7 +338,6 @@ async def start_as(world: MemoryWorld, instance: Instance, data: Path, **setting
     return node
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("layout", ["segments", pytest.param("blobs", marks=pytest.mark.long)])
 async def test_copy_takes_the_newer_blocks_and_the_original_takes_none_of_the_copy(
     alone: MemoryWorld,
@@ -385,7 +385,6 @@ async def test_copy_takes_the_newer_blocks_and_the_original_takes_none_of_the_co
     await original.stop()
 
 
-@pytest.mark.slow
 async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
     alone: MemoryWorld,
     store: MemoryStore,  # noqa: F811
@@ -406,7 +405,6 @@ async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
     assert not copy.node.bucket.is_complete
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("store")
 async def test_copy_leaves_the_backup_to_an_original_without_an_id_that_has_uploaded_other_blocks(
     alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture

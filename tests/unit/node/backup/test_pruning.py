@@ -209,7 +209,6 @@ async def pruned(unpruned: PruningWorld) -> PruningWorld:
     return unpruned
 
 
-@pytest.mark.slow
 async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:
     running = pruned.validator
     await pruned.assert_serves_history(running)
@@ -219,7 +218,6 @@ async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None
     assert "agentworld_pruned_height 8.0" in running.node.metrics.page()
 
 
-@pytest.mark.slow
 @both_layouts
 async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
@@ -237,7 +235,6 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     assert not await gateway.node.history.is_stored_elsewhere(7, 9)
 
 
-@pytest.mark.slow
 async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
     async def row_counts(height: int) -> dict[str, int]:
         await pruned.grow(height)
@@ -254,7 +251,6 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
     assert check(pruned.world.material.node_folder("v0") / "data").is_intact
 
 
-@pytest.mark.slow
 @only_objects
 async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
     before = unpruned.objects()
@@ -271,7 +267,6 @@ async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: Pruni
     await unpruned.assert_serves_history(unpruned.validator)
 
 
-@pytest.mark.slow
 @only_objects
 async def test_nothing_is_pruned_if_the_bucket_drops_writes(
     unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
@@ -283,7 +278,6 @@ async def test_nothing_is_pruned_if_the_bucket_drops_writes(
     assert unpruned.validator.node.ledger.first_height == 1
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["emptied", "replaced", "removed", "unreachable", "hanging"])
 async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(pruned: PruningWorld, fault: str) -> None:
     gateway = await pruned.start("g0", roles=("gateway",))
@@ -331,7 +325,6 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
     await pruned.assert_serves_history(gateway)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
 @only_objects
 async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
@@ -361,7 +354,6 @@ async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
     await pruned.pruned_through(12)
 
 
-@pytest.mark.slow
 @only_objects
 async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: PruningWorld) -> None:
     name = page_name(pruned.validator.node.ledger.genesis_hash, 5)
@@ -371,7 +363,6 @@ async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: Pruni
     assert pruned.objects()[name] == page
 
 
-@pytest.mark.slow
 async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     reading, release = list[str](), asyncio.Event()
 
@@ -404,7 +395,6 @@ def record_backfills(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return fetched
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", ["restart", "join", "restore"])
 async def test_a_storage_node_does_not_fetch_pruned_history(
     pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, how: str
@@ -432,7 +422,6 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
     await pruned.assert_serves_by_hash(pruned.world.nodes[name], 3)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of_a_damaged_bucket(
     unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
@@ -459,7 +448,6 @@ async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of
     await unpruned.assert_serves_by_hash(running, 3)
 
 
-@pytest.mark.slow
 async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
     await unpruned.start("g0", roles=("storage",))
     await unpruned.world.height(10)
@@ -471,7 +459,6 @@ async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unprune
     await unpruned.world.height(19)
 
 
-@pytest.mark.slow
 async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned: PruningWorld) -> None:
     node = unpruned.validator.node
     await node.pruner._run_once()
@@ -485,7 +472,6 @@ async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned: Pruning
     assert not node.ledger.unreadable(range(1, 11))
 
 
-@pytest.mark.slow
 async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
     alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -519,7 +505,6 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
         assert await starts(running, 2, 5, 8) == [0, 3, 6]
 
 
-@pytest.mark.slow
 async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
     pruned: PruningWorld, store: MemoryStore
 ) -> None:
@@ -535,7 +520,6 @@ async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
     await pruned.grow(11)
 
 
-@pytest.mark.slow
 async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
     # Each move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
     movers, entries = registrations(2, prefix="mover")
@@ -557,7 +541,6 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unprun
     assert running.height == 16
 
 
-@pytest.mark.slow
 async def test_a_new_action_with_a_used_or_pending_nonce_is_not_reported_as_pruned(pruned: PruningWorld) -> None:
     late = agent("a0").act("agent.move", {"to": [7, 7]})
     await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])

@@ -17,7 +17,7 @@ from agentworld_node.sync import backfill, bucket_fallback
 from tests.unit.node.backup.test_segments import Bucket, chain
 from tests.unit.node.material import settings_of
 
-pytestmark = pytest.mark.real_time  # the object store runs its own threads
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 async def test_a_missing_or_damaged_directory_is_read_from_its_block(tmp_path: Path) -> None:

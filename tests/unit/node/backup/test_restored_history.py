@@ -20,7 +20,7 @@ from tests.unit.node.running import MemoryWorld
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 @pytest.fixture(autouse=True)

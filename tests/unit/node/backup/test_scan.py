@@ -17,7 +17,7 @@ from tests.unit.node.backup.test_segments import Bucket, chain, scan
 from tests.unit.node.backup.test_uploader import SPEC
 from tests.unit.node.material import settings_of
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 bucket, ledgers = test_segments.bucket, test_segments.ledgers
 FAULTS = ("missing", "empty", "truncated", "corrupt")

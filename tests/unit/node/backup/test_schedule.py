@@ -7,6 +7,9 @@ import pytest
 from agentworld_client.bucket.block_segment import MAX_SEGMENT_BYTES
 from agentworld_node.backup.schedule import MAX_ARRIVALS, Arrival, Backlog, Turn
 
+pytestmark = pytest.mark.quick
+
+
 WRITER = Turn(streak=3, draw=0)
 
 

@@ -26,7 +26,7 @@ from tests.unit.node.running import MemoryWorld, get
 from tests.unit.node.storage.damage import lose_blob
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 store, unpruned, pruned = test_pruning.store, test_pruning.unpruned, test_pruning.pruned
 

@@ -152,6 +152,7 @@ async def test_any_height_is_read_from_one_segment(bucket: Bucket) -> None:
         assert (await reader.ending_at(height).tip()).state_root == bundle.block.state_root
 
 
+@pytest.mark.quick
 async def test_reading_ahead_is_bounded_and_downloads_nothing_twice(
     bucket: Bucket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -279,6 +280,7 @@ async def test_a_second_copy_that_writes_at_the_same_time_stops_and_is_ignored(b
     assert copy.height == 2
 
 
+@pytest.mark.quick
 async def test_two_copies_that_see_each_other_both_stop(bucket: Bucket) -> None:
     node = await bucket.filled(2)
     copy = await bucket.node(second_copy())
@@ -292,6 +294,7 @@ async def test_two_copies_that_see_each_other_both_stop(bucket: Bucket) -> None:
     assert await bucket.restored() == chain().bundles[:6]
 
 
+@pytest.mark.quick
 async def test_segments_continue_index_pages_and_the_scan_repacks_them(bucket: Bucket) -> None:
     await (await bucket.node(chain().bundles[:6], BucketIndex)).upload_through(6)
     with pytest.raises(DivergentHistory):
@@ -352,6 +355,7 @@ async def test_a_node_without_old_blocks_reports_a_gap_and_does_not_create_one(b
         await bucket.source().blocks(4)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize(("size", "error"), [(None, NotFound), (9, DamagedObject), (5_000_000, TooLarge)])
 async def test_a_bad_last_segment_is_an_error_except_for_an_earlier_height(
     bucket: Bucket, size: int | None, error: type[Exception]

@@ -23,6 +23,9 @@ from agentworld_node.backup.pruned_history import PrunedHistory
 from agentworld_node.backup.reader import download_blobs
 from tests.unit.node.backup.test_object_store import spec
 
+pytestmark = pytest.mark.quick
+
+
 SPEC = spec("http://127.0.0.1:1")
 PART = bytes(100_000)
 

@@ -24,7 +24,7 @@ from tests.unit.node.backup.test_uploader import SPEC
 from tests.unit.node.material import settings_of
 from tests.waiting import eventually
 
-pytestmark = [pytest.mark.real_time, pytest.mark.slow]
+pytestmark = pytest.mark.real_time
 
 bucket, ledgers = test_segments.bucket, test_segments.ledgers
 

@@ -21,7 +21,7 @@ from agentworld_supervisor.manifests import RefusedManifests, parse_documents
 from agentworld_util.ca_bundle import parse_ca_bundle
 from tests.private_cloud import Cloud, create_certificates, private_cloud
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
 @pytest.fixture
@@ -85,6 +85,7 @@ async def test_failed_exchange_is_explained_without_the_token(cloud: Cloud, stat
     assert not cloud.requests
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("refusal", [(400, "Throttling"), (400, "IDPCommunicationError"), (503, ""), None])
 async def test_temporary_failure_of_the_token_service_is_retried(
     cloud: Cloud, monkeypatch: pytest.MonkeyPatch, refusal: tuple[int, str] | None

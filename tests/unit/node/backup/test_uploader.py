@@ -34,7 +34,7 @@ from tests.unit.node.sync.test_state_sync import grow
 from tests.unit.node.test_lost_blocks import wipe_nodes
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 SPEC = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", secret_ref=SecretName(name="s3"))
 

@@ -126,6 +126,7 @@ async def test_a_damaged_object_gets_one_replacement(locked: Bucket, part: str) 
     assert (await check_restorable(locked.source())).height == 18
 
 
+@pytest.mark.quick
 async def test_pruning_repairs_segments_and_tables_a_limited_number_of_times(locked: Bucket) -> None:
     node = await locked.filled(8)
     for _ in range(MAX_REPLACEMENTS):
@@ -197,6 +198,7 @@ async def test_a_page_that_was_copied_too_early_ends_the_restore_with_a_warning(
         await bucket.source().blocks(13)
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("fault", ["lost", "corrupt"])
 async def test_a_node_starts_from_an_earlier_snapshot_if_the_copy_lacks_the_last(
     bucket: Bucket, tmp_path: Path, fault: str

@@ -22,6 +22,9 @@ from tests.unit.node.rig import rig
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 EVERY_MS = 100
 
 

@@ -13,8 +13,6 @@ from tests.unit.node.material import Material, agent
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 
 async def test_a_quiet_block_needs_one_copy_of_an_action_and_one_sync_for_the_proposal(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -27,8 +27,6 @@ from tests.unit.node.material import WORLD, Material, registrations
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 COUNT = max(MIN_PREVIEW_ACTIONS, deferred_module.BUSY_ACTIONS)
 PREVIEWS = topic(WORLD, "consensus.preview")
 

@@ -215,7 +215,6 @@ class TestExchange:
 
 
 class TestOffersToNodes:
-    @pytest.mark.slow
     async def test_invalid_offers_are_counted_and_not_fetched(self, world: MemoryWorld) -> None:
         network = world.network("v3")
         await network.start()
@@ -259,7 +258,6 @@ class TestOffersToNodes:
         await stranger.stop()
 
 
-@pytest.mark.slow
 async def test_a_proposer_that_serves_no_batches_fails_at_most_its_own_rounds(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

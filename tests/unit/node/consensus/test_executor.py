@@ -183,7 +183,6 @@ class TestBuilding:
             assert read_rules(it.ledger.chain.tree) == MAX_PROTOCOL_VERSION
             assert not maker.has_work()
 
-    @pytest.mark.slow
     async def test_a_proposal_fits_into_one_message_even_if_the_world_allows_larger_batches(
         self, tmp_path: Path
     ) -> None:

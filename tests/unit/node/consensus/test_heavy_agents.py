@@ -15,8 +15,6 @@ from tests.unit.node.material import PARAMETERS, Material, agent
 from tests.unit.node.running import get, memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.mark.parametrize("leaseless", [False, True])
 async def test_a_heavy_player_of_another_gateway_gets_short_turns_from_every_proposer(

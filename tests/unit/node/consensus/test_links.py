@@ -16,8 +16,6 @@ from tests.unit.node.material import PARAMETERS, Material, agent, peer_id, regis
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 LEASELESS = dataclasses.replace(PARAMETERS, leaseless=True, block_interval_ms=0)
 HOUR_MS = 3_600_000
 OTHERS = ("v0", "v2", "v3")  # v1 proposes first at height 1

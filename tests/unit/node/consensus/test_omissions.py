@@ -30,8 +30,6 @@ from tests.unit.node.material import PARAMETERS, WORLD, Material, agent
 from tests.unit.node.running import MemoryWorld, get, memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 
 @asynccontextmanager
 async def costly_world(

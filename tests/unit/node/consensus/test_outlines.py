@@ -27,6 +27,9 @@ from tests.unit.node.consensus.test_compact_proposals import silent
 from tests.unit.node.material import agent
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 ACTIONS = tuple(map(agent("ada").act, ["object.create"] * 50, [{"data": bytes(3000)}] * 50, strict=True))
 ACTION_BYTES = len(encode(ACTIONS[0]))
 NAMES = ("me", "proposer", "other")

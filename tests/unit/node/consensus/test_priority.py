@@ -13,6 +13,8 @@ from tests.unit.node.rig import rig
 from tests.unit.node.running import PATIENCE
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 class ManualClock:
     def __init__(self):

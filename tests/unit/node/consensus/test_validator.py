@@ -88,7 +88,6 @@ async def fourth(world: MemoryWorld) -> AsyncIterator[ScriptedValidator]:
 
 
 class TestMessages:
-    @pytest.mark.slow
     async def test_conflicting_votes_are_recorded_as_evidence_once(
         self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
@@ -118,7 +117,6 @@ class TestMessages:
         await world.commit("v0", registrations(3)[1])
         assert len(node.node.ledger.evidence) == 1
 
-    @pytest.mark.slow
     async def test_a_vote_signed_elsewhere_with_the_nodes_own_key_is_reported_in_the_status(
         self, world: MemoryWorld, fourth: ScriptedValidator, text_snapshot: SnapshotAssertion
     ) -> None:
@@ -174,7 +172,6 @@ class TestMessages:
             head = await client.head()
         assert (head.announcer_id, len(head.certificate.votes)) == ("v0", 3)
 
-    @pytest.mark.slow
     @pytest.mark.real_time  # the flood could delay the other nodes through CPU time, which virtual time does not count
     async def test_a_message_flood_from_a_member_does_not_stop_commits(
         self, world: MemoryWorld, fourth: ScriptedValidator
@@ -210,7 +207,6 @@ class TestMessages:
                 turns += 1
             assert turns >= 200 / INPUTS_PER_YIELD, kind
 
-    @pytest.mark.slow
     async def test_votes_and_previews_for_a_future_height_are_buffered_up_to_a_limit(
         self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
@@ -259,7 +255,6 @@ class TestRepeatedProposals:
             await eventually(made.leader, what="a leader")
             yield made
 
-    @pytest.mark.slow
     async def test_a_repeated_proposal_is_decoded_once_and_rejected_after_its_key_is_revoked(
         self, two: MemoryWorld, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -291,7 +286,6 @@ class TestRepeatedProposals:
 
 
 class TestKeys:
-    @pytest.mark.slow
     async def test_votes_signed_with_a_revoked_key_are_rejected_immediately(
         self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
@@ -305,7 +299,6 @@ class TestKeys:
         await eventually(lambda: refused(node, "vote") == {"key_revoked": 1})
         await world.commit("v0", registrations(3)[1])
 
-    @pytest.mark.slow
     async def test_blocks_are_committed_across_a_key_rotation(
         self, world: MemoryWorld, fourth: ScriptedValidator
     ) -> None:
@@ -342,7 +335,6 @@ class TestKeys:
 
 
 class TestVoteRecovery:
-    @pytest.mark.slow
     async def test_a_member_that_does_not_serve_vote_reports_counts_as_silent(self, world: MemoryWorld) -> None:
         await world.commit("v0", registrations(1)[1])
         await world.nodes["v0"].stop()
@@ -358,7 +350,6 @@ class TestVoteRecovery:
 
 
 class TestTime:
-    @pytest.mark.slow
     async def test_a_leader_whose_clock_is_ahead_is_replaced(
         self,
         world: MemoryWorld,
@@ -390,7 +381,6 @@ class TestTime:
 
 
 class TestRestart:
-    @pytest.mark.slow
     async def test_validators_resume_from_the_same_head_after_all_are_killed(self, tmp_path: Path) -> None:
         async with memory_world(Material(tmp_path)) as world:
             await eventually(world.leader, what="a leader")

@@ -184,6 +184,7 @@ class TestLeaderFirst:
             await cancel_task("gossip-actions")
         await eventually(lambda: other == leader == [MOVES[0], *later])
 
+    @pytest.mark.quick
     async def test_an_action_for_the_leader_alone_reads_no_other_link(self, it: Rig) -> None:
         role, leader, _ = await self.start(it)
         role._own_actions.check_links = Mock()

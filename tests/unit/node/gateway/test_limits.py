@@ -103,7 +103,6 @@ class TestExpiry:
         assert isinstance(await role.receipt(register("ada").action_id), Receipt)
         assert [entry.action for entry in it.mempool] == [register("bob")]
 
-    @pytest.mark.slow
     @pytest.mark.parametrize(("config", "seconds"), [({}, 600), ({"mempool_expiry_ms": 2000}, 2)])
     async def test_actions_expire_after_the_configured_time(
         self, alone: MemoryWorld, config: dict[str, int], seconds: int
@@ -129,7 +128,6 @@ class TestWorkers:
         monkeypatch.setattr(action_verifier, "MAX_INLINE_ACTIONS", 4)
         monkeypatch.setattr(action_verifier, "_MIN_ACTIONS_PER_THREAD", 8)
 
-    @pytest.mark.slow
     @pytest.mark.parametrize(("workers", "count"), [(8, 1), (2, 7), (2, 16), (1, 41), (3, 41), (8, 41)])
     async def test_results_keep_the_request_order_with_any_number_of_threads(
         self, it: Rig, monkeypatch: pytest.MonkeyPatch, workers: int, count: int

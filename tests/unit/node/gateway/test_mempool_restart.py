@@ -42,7 +42,6 @@ def kept(*names: str) -> list[SavedAction]:
     ]
 
 
-@pytest.mark.slow
 async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -165,6 +164,7 @@ async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(
     assert [entry.action for entry in it.mempool] == [waits]
 
 
+@pytest.mark.quick
 async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_room(
     it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -188,6 +188,7 @@ async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_no
     assert [entry.action for entry in it.mempool] == [EARLIER, LATER]
 
 
+@pytest.mark.quick
 async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stale(
     it: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:

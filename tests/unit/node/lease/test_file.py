@@ -129,7 +129,6 @@ async def test_changed_returns_once_for_a_write_by_another_store(path: Path) -> 
             await watching.changed()
 
 
-@pytest.mark.slow
 async def test_a_missing_directory_is_not_reported_as_a_change(tmp_path: Path) -> None:
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(2 * POLL_SECONDS):
@@ -137,7 +136,6 @@ async def test_a_missing_directory_is_not_reported_as_a_change(tmp_path: Path) -
 
 
 @pytest.mark.real_time
-@pytest.mark.slow
 async def test_racing_processes_never_write_the_same_version_or_term(path: Path) -> None:
     rounds, names = 150, ("a", "b", "c")
     script = Path(__file__).with_name("racer.py")

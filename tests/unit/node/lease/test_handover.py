@@ -80,7 +80,6 @@ def others(world: MemoryWorld) -> list[str]:
     return [name for name in VALIDATORS if name != world.leader()]
 
 
-@pytest.mark.slow
 async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(
     world: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -109,7 +108,6 @@ async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediat
         )
 
 
-@pytest.mark.slow
 async def test_invalid_transfers_are_refused_with_a_reason(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -132,7 +130,6 @@ async def test_invalid_transfers_are_refused_with_a_reason(
     assert await refusal(world, leader, transfer_request(slow, 1)) == text_snapshot(name="behind")
 
 
-@pytest.mark.slow
 async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world: MemoryWorld) -> None:
     leader, slow = world.leader() or "", others(world)[0]
     ledger = world.nodes[leader].node.ledger
@@ -151,7 +148,6 @@ async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world
     assert len(heights) == 3
 
 
-@pytest.mark.slow
 async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_free(world: MemoryWorld) -> None:
     agents, actions = registrations(1)
     await world.commit("v0", actions)
@@ -161,7 +157,6 @@ async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_
     await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 1]})])
 
 
-@pytest.mark.slow
 async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_decided(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -201,7 +196,6 @@ async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_deci
     await eventually(lambda: world.leader() not in (None, leader), what="another leader")
 
 
-@pytest.mark.slow
 async def test_the_leader_transfer_command_hands_over_the_lease(
     world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -227,7 +221,6 @@ async def test_the_leader_transfer_command_hands_over_the_lease(
     assert again.output.strip().replace(target, "<target>") == text_snapshot
 
 
-@pytest.mark.slow
 async def test_a_member_that_trickles_its_answer_does_not_hold_up_the_leader(
     world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:

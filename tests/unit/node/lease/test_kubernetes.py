@@ -20,7 +20,7 @@ from agentworld_node.lease import kubernetes
 from agentworld_node.lease.kubernetes import KubernetesLeases, KubernetesLeaseStore, LeaseWatch, lease_body
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.real_time
+pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 NOW = "2026-01-01T00:00:00.000000Z"
 

@@ -32,6 +32,9 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.material import registrations
 from tests.unit.node.running import MemoryWorld
 
+pytestmark = pytest.mark.quick
+
+
 HEIGHT = 8
 
 

@@ -75,7 +75,6 @@ async def live(ledger: Ledger, chain: Chain, known: Acknowledged, rng: random.Ra
         known.height = ledger.height
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", SEEDS)
 def test_power_cuts_lose_no_acknowledged_write(tmp_path: Path, chain: Chain, seed: int) -> None:
     rng, known, folder = random.Random(seed), Acknowledged(), tmp_path / "data"

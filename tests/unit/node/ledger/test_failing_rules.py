@@ -26,6 +26,9 @@ from tests.unit.node.material import PARAMETERS, Material, agent, signer
 from tests.unit.node.running import PATIENCE, MemoryWorld, get, memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 SECRET = "wolf-is-bob"
 RULES = f"""from agentworld import *
 @every_beat(2)

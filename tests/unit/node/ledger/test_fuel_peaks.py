@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
+
 from agentworld_client.nodes.status import FuelUse
 from agentworld_core.world.state import GOVERNED_FUEL
 from agentworld_node.ledger.fuel_peaks import SLOT_MS, SLOTS, FuelPeaks
 from tests.unit.core.world.modules.test_fuel import create_world
+
+pytestmark = pytest.mark.quick
 
 
 def test_a_peak_lasts_for_an_hour_or_until_the_next_version_and_has_the_current_limit() -> None:

@@ -93,6 +93,7 @@ async def test_damaged_kept_snapshot_is_skipped_and_repaired(tmp_path: Path, cha
     assert await starts(tmp_path, chain) == STARTS
 
 
+@pytest.mark.quick
 async def test_pruning_deletes_kept_snapshots_except_for_shared_chunks(tmp_path: Path, chain: Chain) -> None:
     assert set(snapshot_of(chain, 3)) & set(snapshot_of(chain, 18))
     await fill(tmp_path, chain, retain=1)

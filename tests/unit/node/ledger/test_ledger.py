@@ -179,7 +179,6 @@ class TestReads:
         assert decode(Blocks, ledger.encoded_blocks(3, limit=9, max_bytes=1)).bundles == (chain.bundles[2],)
         assert decode(Blocks, ledger.encoded_blocks(8, limit=9, max_bytes=1)).bundles == ()
 
-    @pytest.mark.slow
     async def test_long_lists_of_blocks_are_encoded_like_short_ones(self, tmp_path: Path) -> None:
         chain = Chain()
         for _ in range(30):
@@ -378,7 +377,6 @@ class TestRestart:
 
 
 class TestRetention:
-    @pytest.mark.slow
     async def test_old_snapshots_are_deleted_except_for_chunks_that_newer_ones_share(
         self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -502,7 +500,6 @@ class TestRetention:
 
 
 class TestFailingDisk:
-    @pytest.mark.slow
     async def test_a_commit_failure_after_cancellation_is_recorded_and_not_left_unhandled(
         self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
     ) -> None:

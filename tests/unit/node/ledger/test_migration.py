@@ -103,7 +103,6 @@ async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
     assert {path.name for path in folder.iterdir()} <= {"log", "votes.sqlite", "world.sqlite"}
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", NAMES)
 def test_a_migration_ignores_and_keeps_foreign_files(copied: Callable[[str], Path], name: str) -> None:
     folder = copied(name)
@@ -151,7 +150,6 @@ def test_a_missing_index_is_rebuilt_from_the_log(
         assert migrated_contents(folder).items() >= contents(world).items()
 
 
-@pytest.mark.slow
 def test_a_damaged_index_does_not_change_the_result(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     index = folder / "index.sqlite"
@@ -190,7 +188,6 @@ class KillAfterWrites:
         return wrapped
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
 def test_a_migration_resumes_after_a_kill_at_any_write(
     copied: Callable[[str], Path], kept: dict[str, Path], name: str
@@ -220,6 +217,7 @@ def test_a_migration_resumes_after_a_kill_at_any_write(
 # Damage
 
 
+@pytest.mark.quick
 def test_results_lost_in_a_crash_are_recomputed_by_replay(copied: Callable[[str], Path]) -> None:
     folder = copied("whole")
     genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
@@ -305,7 +303,6 @@ def salvaged_contents(path: Path) -> dict[str, object]:
         return contents(world)
 
 
-@pytest.mark.slow
 def test_salvage_loses_only_the_blobs_stored_in_a_damaged_page(world_file: Path) -> None:
     """The block rows, the receipt rows and the blob locations can be derived from the blobs."""
     with WorldFile.open_read_only(world_file) as world:
@@ -328,7 +325,6 @@ def test_nothing_is_salvaged_without_the_first_page(world_file: Path) -> None:
     assert not salvaged_contents(world_file)["blobs"]
 
 
-@pytest.mark.slow
 def test_a_rebuild_that_runs_out_of_disk_space_loses_no_data(world_file: Path) -> None:
     with WorldFile(world_file) as world:
         world.insert("receipts", ((random.randbytes(32), 1, 1) for _ in range(20_000)))

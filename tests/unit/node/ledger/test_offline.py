@@ -15,6 +15,9 @@ from agentworld_node.storage.errors import StorageFailed
 from tests.unit.node.maintenance.data_dirs import begin_at, long_chain, needed_blobs
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 
+pytestmark = pytest.mark.quick
+
+
 FIRST, LAST = 6, 13
 
 

@@ -2,10 +2,15 @@
 
 from __future__ import annotations
 
+import pytest
+
 from agentworld_node.ledger.blocks import put_bundle
 from agentworld_node.maintenance.inventory import Inventory
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.rig import Rig
+
+pytestmark = pytest.mark.quick
+
 
 EARLY = action("eve", "agent.move", {"to": [1, 1]}, 1)
 

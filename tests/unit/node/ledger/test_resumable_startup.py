@@ -86,7 +86,6 @@ def contents_of(folder: Path) -> dict[str, object]:
         return contents(world)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("table", ["kinds", "receipts"])
 def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_path: Path, table: str) -> None:
     folder = damaged_copy(intact, tmp_path / "data", table)
@@ -95,7 +94,6 @@ def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_pat
     assert sorted(path.name for path in folder.glob(f"{WORLD_DB}*")) == [WORLD_DB, f"{WORLD_DB}.damaged-1"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long)])
 def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp_path: Path, stride: int) -> None:
     expected = contents_of(intact)
@@ -117,6 +115,7 @@ def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, 
     assert contents_of(folder) == contents_of(intact)
 
 
+@pytest.mark.quick
 def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_path: Path) -> None:
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
@@ -158,7 +157,6 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
     assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
 
 
-@pytest.mark.slow
 def test_a_resumed_migration_does_not_reread_copied_data(tmp_path: Path, reads: Counter[str]) -> None:
     folder = unpack(tmp_path)["whole"]
     expected = contents_of(folder)
@@ -179,7 +177,6 @@ def test_a_resumed_migration_does_not_reread_copied_data(tmp_path: Path, reads: 
     assert contents_of(folder) == expected
 
 
-@pytest.mark.slow
 def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_path: Path) -> None:
     backup = unpack(tmp_path)["whole"]
     folder = shutil.copytree(backup, tmp_path / "data")
@@ -218,7 +215,6 @@ def legacy(tmp_path: Path) -> Path:
     return unpack(tmp_path / "legacy")["whole"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", ["blobs", "votes", "blobs/packs"])
 def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str) -> None:
     expected, target = contents_of(legacy), tmp_path / "large"
@@ -239,7 +235,6 @@ def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything
     assert format_v1.segments(legacy, format_v1.LOG) == segments
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("call", "name"), [("rmdir", "blobs"), ("unlink", ".pack"), ("unlink", "index.sqlite")])
 def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
     legacy: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, call: str, name: str
@@ -287,7 +282,6 @@ def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
     assert blobs in format_v1.migration_notice(legacy)
 
 
-@pytest.mark.slow
 def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
     world = legacy.parent / "world"
     command = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world), "--port", "0", "--dry-run"]

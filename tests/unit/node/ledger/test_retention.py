@@ -22,6 +22,9 @@ from tests.unit.core.world.agents import action
 from tests.unit.node.maintenance.data_dirs import long_chain, needed_blobs
 from tests.unit.node.running import PATIENCE
 
+pytestmark = pytest.mark.quick
+
+
 LAST = 40
 
 

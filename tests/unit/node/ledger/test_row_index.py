@@ -109,7 +109,6 @@ async def check_answers(running: RunningNode, blocks: list, *, is_running: bool 
         assert not is_running or search_blocks(running.node.ledger, wanted) == expected, wanted
 
 
-@pytest.mark.slow
 async def test_an_old_directory_gets_its_index_in_the_background(alone, running, monkeypatch) -> None:
     monkeypatch.setattr(event_indexer, "STEP_BLOCKS", 4)
     folder, height, row = running.node.config.data_folder, running.height, EventFilter(row="points/2")
@@ -140,7 +139,6 @@ async def test_an_old_directory_gets_its_index_in_the_background(alone, running,
     assert [bundle.block.height for bundle in found.bundles] == answer
 
 
-@pytest.mark.slow
 async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_one(running) -> None:
     folder, height = running.node.config.data_folder, running.height
     await running.stop()
@@ -160,7 +158,6 @@ async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_on
             assert database.execute(f"SELECT height FROM {table}").fetchall() == [(1,), (2,), (3,)]
 
 
-@pytest.mark.slow
 async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(running) -> None:
     folder, height = running.node.config.data_folder, running.height
     blocks = [running.node.ledger.block_events(number) for number in range(1, height + 1)]

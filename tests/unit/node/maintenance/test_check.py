@@ -122,7 +122,6 @@ def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(
         DataDir.open(copy)
 
 
-@pytest.mark.slow
 def test_a_newer_format_is_not_reported_as_damage(folder: Path) -> None:
     with WorldFile(folder / "world.sqlite") as world, world.raw_connection() as tables:
         tables.execute("PRAGMA user_version=3")

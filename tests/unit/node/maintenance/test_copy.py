@@ -64,7 +64,6 @@ def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path, text_snapsho
     assert str(caught.value) == text_snapshot
 
 
-@pytest.mark.slow
 async def test_a_reader_keeps_its_view_when_the_node_starts_and_commits(tmp_path: Path, chain: Chain) -> None:
     data, copy = tmp_path / "data", tmp_path / "copy.sqlite"
     await fill(data, chain, upto=3)

@@ -133,6 +133,7 @@ async def test_a_damaged_page_is_repaired_from_a_replica(
     assert_as_before(report, folder, before, chain)
 
 
+@pytest.mark.quick
 async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
     tmp_path: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -186,6 +187,7 @@ async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, c
 
 
 class TestLostNewestBlocks:
+    @pytest.mark.quick
     async def test_they_are_fetched_from_a_replica(
         self, folder: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
     ) -> None:
@@ -237,7 +239,6 @@ class TestVotes:
         Ledger.open(tmp_path, genesis).close()
 
 
-@pytest.mark.slow
 async def test_the_genesis_of_another_world_is_refused(
     folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
 ) -> None:

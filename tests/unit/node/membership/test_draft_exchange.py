@@ -30,6 +30,9 @@ from tests.unit.node.rig import ME, Rig, rig
 from tests.unit.node.running import get, memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 TOPIC = topic("aurora", GOSSIP)
 FIRST = first_directory(dict.fromkeys(VOTERS, 1), governance=("gov", "ann", "bob"), threshold=2)
 GENESIS = add_signature(make_genesis(FIRST), signer("ann"))

@@ -56,7 +56,6 @@ def comparer_of(it: Rig) -> RevocationComparer:
     )
 
 
-@pytest.mark.slow
 async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -91,7 +90,6 @@ async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quor
         await eventually(node.node.revocations_synced.is_set)
 
 
-@pytest.mark.slow
 async def test_nodes_that_all_stalled_together_compare_again_and_resume(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -115,7 +113,6 @@ async def test_nodes_that_all_stalled_together_compare_again_and_resume(
         await world.commit("v0", registrations(1, prefix="b")[1])
 
 
-@pytest.mark.slow
 async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(
     it: Rig, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -128,7 +125,6 @@ async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off
     assert len([time for time in since if time >= 60]) <= 150
 
 
-@pytest.mark.slow
 async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
@@ -144,7 +140,6 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
         await liar.stop()
 
 
-@pytest.mark.slow
 async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path: Path, shorten) -> None:
     shorten(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
@@ -206,7 +201,6 @@ async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(it: 
     assert checkpoints.refused == {"a"}, "a member that this node does not know yet is not reported"
 
 
-@pytest.mark.slow
 async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks_nothing(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world)
@@ -231,7 +225,6 @@ async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks
         assert nodes["v0"].revocations_synced.is_set()
 
 
-@pytest.mark.slow
 async def test_only_the_holder_of_the_reconcile_lease_compares_members(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, lease=str(tmp_path / "reconcile.json"))
@@ -258,7 +251,6 @@ async def test_checkpoints_and_comparisons_have_separate_intervals(tmp_path: Pat
         assert comparer.checkpoint_ms == announced > 0
 
 
-@pytest.mark.slow
 async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, checkpointInterval="1m", reconcileInterval="1m")
@@ -268,7 +260,6 @@ async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path
         assert comparer.report.named("in_sync") == ("v1", "v2", "v3")
 
 
-@pytest.mark.slow
 async def test_a_forged_checkpoint_is_reported_and_has_no_lasting_effect(tmp_path: Path) -> None:
     async with memory_world(Material(tmp_path, validators=("v0", "v1", "v2", "v3")), start=False) as world:
         follow(world)

@@ -299,7 +299,6 @@ class TestRevocations:
         await peer.publish(REVOCATIONS, early)
         await eventually(lambda: LEAKED in it.keyring.revocations)
 
-    @pytest.mark.slow
     async def test_a_flood_of_forged_revocations_is_cheap_and_does_not_block_honest_peers(self, it: Rig) -> None:
         it.membership()
         honest = await it.peer("peer-a")

@@ -77,6 +77,7 @@ async def outbound_of_a_host_that_ends(stream: BreakingStream, nursery: trio.Nur
     nursery.cancel_scope.cancel()
 
 
+@pytest.mark.quick
 @pytest.mark.parametrize("case", [outbound, inbound_of_a_host_that_ends, outbound_of_a_host_that_ends])
 def test_a_stream_that_fails_during_cancellation_does_not_crash_the_host(case: Any) -> None:
     async def main() -> None:

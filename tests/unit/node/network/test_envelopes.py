@@ -13,6 +13,9 @@ from agentworld_node.network.frames import FrameError
 from agentworld_node.network.interface import Limits
 from agentworld_node.network.libp2p.gossip import MAX_RPC_BYTES
 
+pytestmark = pytest.mark.quick
+
+
 TOPIC = "aw.w.action"
 AUTHOR = peer_id_of(Ed25519Signer(bytes(32)).public_key)
 

@@ -31,7 +31,6 @@ def drain(writer: FrameWriter) -> list[bytes]:
     return out
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from(BODY_KINDS), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=6),
     st.integers(min_value=1, max_value=1_000),
@@ -71,7 +70,6 @@ def test_a_long_message_is_not_starved_by_short_ones() -> None:
     assert 0 in done
 
 
-@pytest.mark.slow
 @given(
     st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=12),
     st.data(),
@@ -160,7 +158,6 @@ def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data: 
         pass
 
 
-@pytest.mark.quick  # The first strategy for texts builds Hypothesis's table of Unicode characters.
 @given(st.text(max_size=100), st.binary(max_size=1000))
 def test_request_round_trip(protocol: str, payload: bytes) -> None:
     assert parse_request(encode_request(protocol, payload)) == (protocol, payload)

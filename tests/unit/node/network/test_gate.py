@@ -9,6 +9,8 @@ from agentworld_core.peer_admission import PeerAdmission
 from agentworld_node.network.gate import LOG_INTERVAL_SECONDS, MAX_LINES_PER_INTERVAL, PEER_LOG_INTERVAL_SECONDS, Gate
 from agentworld_node.network.handlers import Counters
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_node_proves_only_its_current_and_its_previous_key() -> None:
     gate, policies = Gate("own", Counters()), [AccessPolicy(internal_key=digit * 64) for digit in "abcc"]

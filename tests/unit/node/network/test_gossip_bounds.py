@@ -11,6 +11,8 @@ from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.libp2p.gossip import BoundedGossipSub
 
+pytestmark = pytest.mark.quick
+
 
 class Clock:
     now = 0.0

@@ -100,7 +100,6 @@ async def test_a_request_cancelled_before_it_starts_frees_its_slot() -> None:
     assert await calls.outcome() == "done"
 
 
-@pytest.mark.slow
 async def test_close_cancels_running_handlers_and_refuses_new_requests() -> None:
     calls = Calls()
     cancelled = asyncio.Event()

@@ -10,6 +10,9 @@ from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
 from agentworld_node.network.handshake import Handshake, HandshakeError
 
+pytestmark = pytest.mark.quick
+
+
 ADA, BOB, EVE = (Ed25519Signer(bytes([number]) * 32) for number in (1, 2, 3))
 
 

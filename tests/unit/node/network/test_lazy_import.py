@@ -21,7 +21,6 @@ print(ResourceManager().limits is not None)
 """
 
 
-@pytest.mark.slow
 def test_unused_modules_are_not_imported_until_other_code_in_the_process_uses_them() -> None:
     """If a libp2p upgrade fails this test, find out why it imports more, and try to extend ``DEFERRED_MODULES``."""
     result = subprocess.run([sys.executable, "-c", PROGRAM], check=True, capture_output=True, text=True, timeout=240)

@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import pytest
 from libp2p.peer.id import ID
 
 from agentworld_node.network.libp2p import gossip
 from agentworld_node.network.libp2p.gossip import LazyRelay
+
+pytestmark = pytest.mark.quick
+
 
 ADA, BOB, EVE = b"ada", b"bob", b"eve"
 ONE, TWO = ID(b"one"), ID(b"two")

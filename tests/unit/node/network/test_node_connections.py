@@ -5,16 +5,12 @@ from __future__ import annotations
 import dataclasses
 from pathlib import Path
 
-import pytest
-
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
 from agentworld_node.node import Node
 from tests.unit.node.material import Material, peer_id
 from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.unit.node.test_defaults import commit_block, within
-
-pytestmark = pytest.mark.slow
 
 
 async def start_with_tls(world: MemoryWorld, name: str) -> RunningNode:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 
+import pytest
 from libp2p.crypto.ed25519 import create_new_key_pair
 from libp2p.peer.envelope import seal_record
 from libp2p.peer.id import ID
@@ -11,6 +12,9 @@ from libp2p.peer.peer_record import PeerRecord
 
 from agentworld_node.network.handlers import Counters
 from agentworld_node.network.libp2p.swarm import create_swarm, tcp_multiaddr
+
+pytestmark = pytest.mark.quick
+
 
 HOUR_NS = 3600 * 10**9
 

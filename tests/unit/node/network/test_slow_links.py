@@ -15,6 +15,9 @@ from agentworld_node.network.pacing import unsent_limit
 from agentworld_node.network.silence import MIN_BYTES_PER_SECOND, Progress, SilenceLimit, Verdict
 from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, Stream
 
+pytestmark = pytest.mark.quick
+
+
 SEGMENT_BYTES = 2000
 TIMEOUT = 2.0
 

@@ -11,6 +11,8 @@ from agentworld_node.network.handlers import Counters, Server
 from agentworld_node.network.interface import Limits, PeerUnavailable
 from agentworld_node.network.stream import CHECK_INTERVAL_SECONDS, RESPONSE_KINDS, Stream
 
+pytestmark = pytest.mark.quick
+
 
 class Wire(asyncio.Transport):
     def __init__(self):

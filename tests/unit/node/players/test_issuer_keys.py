@@ -103,6 +103,7 @@ async def test_a_set_without_signing_keys_withdraws_all_keys(issuer, keys):
     assert "its key set has no signing key" in issuer.cache.problem
 
 
+@pytest.mark.quick
 async def test_an_issuer_that_hangs_or_fails_affects_no_other(issuer, monkeypatch):
     monkeypatch.setattr(issuer_keys, "MAX_WAITING_REQUESTS", 3)
     slow, cluster, cluster_key, keys = f"{issuer.url}slow", f"{issuer.url}cluster", IssuerKey(), issuer.cache.keys

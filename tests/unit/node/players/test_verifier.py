@@ -22,6 +22,9 @@ from agentworld_node.players.signatures import parse_key_set
 from agentworld_node.players.verifier import PlayerVerifier, UnknownSigningKey
 from tests.signing_keys import IssuerKey
 
+pytestmark = pytest.mark.quick
+
+
 NOW_MS = 1_800_000_000_000
 ISSUER = "https://login.example.com"
 KEY, TICKET_KEY = IssuerKey(), TicketKey.generate()

@@ -80,7 +80,6 @@ def test_a_checkpoint_blocked_by_a_reader_is_retried_in_restart_mode(
     assert written_log(tmp_path / "world.sqlite-wal")[0] != salt
 
 
-@pytest.mark.slow
 def test_checkpoints_do_not_overlap(world: WorldFile, spy: Spy) -> None:
     has_started, may_continue = threading.Event(), threading.Event()
     spy.on_checkpoint = lambda: (has_started.set(), may_continue.wait(60))

@@ -31,7 +31,6 @@ def test_shrink_releases_the_requested_number_of_pages(world: WorldFile) -> None
     assert world._pages()[0] <= before - 100
 
 
-@pytest.mark.slow
 def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(world: WorldFile, tmp_path: Path) -> None:
     log = tmp_path / "world.sqlite-wal"
     before, _ = written_log(log)
@@ -45,7 +44,6 @@ def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(wor
     assert written_log(log)[0] != before
 
 
-@pytest.mark.slow
 def test_deletions_count_toward_the_uncheckpointed_bytes(world: WorldFile, tmp_path: Path) -> None:
     stored = world.put(random.randbytes(100) for _ in range(20_000))
     world.checkpoint()

@@ -12,6 +12,8 @@ import pytest
 from agentworld_node.storage.errors import StorageFull, WorldFileDamaged
 from agentworld_node.storage.world_file import WorldFile
 
+pytestmark = pytest.mark.quick
+
 
 def test_a_file_size_limit_raises_storage_full_until_it_is_lifted(tmp_path: Path) -> None:
     """SQLite reports a quota or a file size limit as an I/O error, and not as a full disk."""

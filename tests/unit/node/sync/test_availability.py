@@ -20,8 +20,6 @@ from tests.unit.node.material import Material, peer_id, registrations, revocatio
 from tests.unit.node.running import MemoryWorld, RunningNode, get, memory_world
 from tests.waiting import eventually
 
-pytestmark = pytest.mark.slow
-
 GRACE_SECONDS = GRACE_MS / 1000
 FOUR = ("v0", "v1", "v2", "v3")
 

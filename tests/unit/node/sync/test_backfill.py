@@ -74,7 +74,6 @@ class HistoryPeer:
         return encode(Blocks(tuple(map(self.change, found))))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("most", "requests"), [(1, 8), (3, 3), (99, 1)])
 async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chain, most: int, requests: int) -> None:
     async with rig(tmp_path, Chain(chain.genesis)) as it:
@@ -145,7 +144,6 @@ async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld
     assert [joined.node.ledger.bundle(height) for height in range(1, 14)] == [first.bundle(at) for at in range(1, 14)]
 
 
-@pytest.mark.slow
 async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
     alone: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -179,7 +177,6 @@ async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
             assert str(caught.value) == text_snapshot
 
 
-@pytest.mark.slow
 async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(
     alone: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -210,7 +207,6 @@ async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_pru
         assert await asking.node.history.is_stored_elsewhere(1, 2) is sure
 
 
-@pytest.mark.slow
 async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_blocks(alone: MemoryWorld) -> None:
     """A client may ask this gateway for a receipt that it was waiting for at another one."""
     await alone.start("v0")
@@ -237,7 +233,6 @@ async def grow_and_forget(alone: MemoryWorld, late: RunningNode, *, prefix: str)
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, ledger.height]})])
 
 
-@pytest.mark.slow
 async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pending_actions(alone: MemoryWorld) -> None:
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
@@ -260,7 +255,6 @@ async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pendin
         assert (again.ok, again.code) == (False, "already_exists")
 
 
-@pytest.mark.slow
 async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.write_genesis(make_genesis(("v0",), ALONE))
@@ -279,7 +273,6 @@ async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path
         await eventually(lambda: late.node.engine.height == first.height + 1 and late.node.engine.is_validator)
 
 
-@pytest.mark.slow
 async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
     alone: MemoryWorld, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -294,7 +287,6 @@ async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
     assert late.node.health.not_ready().partition(", ")[2] == text_snapshot  # the lag that precedes this varies
 
 
-@pytest.mark.slow
 async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
@@ -314,7 +306,6 @@ async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone
         assert await client.block(3) == first.node.ledger.bundle(3)
 
 
-@pytest.mark.slow
 async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
@@ -323,7 +314,6 @@ async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alon
     assert observer.node.ledger.first_height > 1
 
 
-@pytest.mark.slow
 async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_discoverable(alone: MemoryWorld) -> None:
     (first,) = await alone.start("v0", roles=("validator", "sequencer", "observer"), retain_snapshots=1)
     await grow(alone, "v0", 10, settles=True)

@@ -49,7 +49,6 @@ async def test_a_missing_blob_is_fetched_after_a_failed_read(alone: MemoryWorld,
     assert ledger.block_events(1) == expected
 
 
-@pytest.mark.slow
 async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(
     alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -75,6 +74,7 @@ async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(
     assert ledger.blob(damaged)
 
 
+@pytest.mark.quick
 async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_provider(
     alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -96,7 +96,6 @@ async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_pr
     await far.stop()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kept_snapshots", [0, 1])
 async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(alone: MemoryWorld, kept_snapshots: int) -> None:
     """The node loses either all blobs, or all except those of one snapshot."""

@@ -172,7 +172,6 @@ class TestFaultyPeers:
         await it.networks["b"].stop()
         assert await fetching == by_id(blobs)
 
-    @pytest.mark.slow
     async def test_a_stalled_peer_delays_only_the_pieces_requested_from_it(
         self, it: Peers, monkeypatch: pytest.MonkeyPatch
     ) -> None:
@@ -215,7 +214,6 @@ class TestStoring:
         yield made
         made.close()
 
-    @pytest.mark.slow
     async def test_available_blobs_are_stored_even_if_others_are_not_found(self, it: Peers, ledger: Ledger) -> None:
         me = await it.add("me")
         await it.add("a", *CHUNKS[:40], LARGE)

@@ -88,7 +88,6 @@ class Server:
 
 
 class TestCatchingUp:
-    @pytest.mark.slow
     async def test_a_lagging_node_fetches_all_blocks_and_reports_that_it_is_behind_until_then(self, it: Rig) -> None:
         chain = grown(130)
         server = Server(await it.peer("peer-a"), chain.bundles)
@@ -128,7 +127,6 @@ class TestCatchingUp:
         await eventually(lambda: role.has_peer_contact)
         assert (server.asked, role.behind(), role.network_height) == ([1], None, 0)
 
-    @pytest.mark.slow
     async def test_a_full_first_response_is_not_mistaken_for_the_whole_chain(self, it: Rig) -> None:
         chain = grown(66)
         Server(await it.peer("peer-a"), chain.bundles)

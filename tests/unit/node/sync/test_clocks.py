@@ -27,6 +27,9 @@ from tests.unit.node.material import PARAMETERS, Material, registrations, signer
 from tests.unit.node.running import MemoryWorld, memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
+
 TEN_MINUTES_MS = 600_000
 OTHERS = ("v1", "v2", "v3")
 

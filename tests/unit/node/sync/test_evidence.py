@@ -8,7 +8,6 @@ import dataclasses
 import json
 from pathlib import Path
 
-import pytest
 from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
@@ -102,7 +101,6 @@ class TestEvidenceExchange:
         messages = (encode(dataclasses.replace(forged, first=of("c").first)), b"garbage")
         assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
-    @pytest.mark.slow
     async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, it: Rig) -> None:
         peer = await it.peer("peer-a")
         forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
@@ -116,7 +114,6 @@ class TestEvidenceExchange:
 
 
 class TestApiAndCli:
-    @pytest.mark.slow
     async def test_evidence_is_listed_shown_and_verified(
         self, tmp_path: Path, text_snapshot: SnapshotAssertion
     ) -> None:

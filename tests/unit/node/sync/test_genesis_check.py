@@ -32,7 +32,6 @@ from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
-@pytest.mark.slow
 async def test_a_genesis_mismatch_is_reported_and_repaired(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:
@@ -90,7 +89,6 @@ async def test_a_peer_that_is_still_founding_the_world_is_neither_confirmed_nor_
         await network.stop()
 
 
-@pytest.mark.slow
 async def test_complete_directories_with_different_signatures_do_not_split_a_world(tmp_path: Path) -> None:
     """Unlike a genesis, a membership directory is identified without its signatures, and a block selects one copy."""
     material = Material(tmp_path, validators=("v0", "v1"))
@@ -111,7 +109,6 @@ async def test_complete_directories_with_different_signatures_do_not_split_a_wor
         assert ledgers[0].directory(2) == ledgers[1].directory(2)
 
 
-@pytest.mark.slow
 async def test_the_status_of_a_party_names_the_mismatch(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

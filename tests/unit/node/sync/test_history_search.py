@@ -58,7 +58,6 @@ async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
         yield Pair(alone, session)
 
 
-@pytest.mark.slow
 async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, monkeypatch) -> None:
     monkeypatch.setattr("agentworld_node.api.player_reads.PAGE_SECONDS", 3600)
     for path in QUERIES:
@@ -93,6 +92,7 @@ async def test_without_a_trusted_index_the_blocks_are_fetched_in_batches(pair: P
     await stranger.stop()
 
 
+@pytest.mark.quick
 async def test_a_part_of_the_history_does_not_pass_for_the_whole(pair: Pair) -> None:
     unknown = f"/v1/actions/{'a' * 64}"
     assert "searched" not in (await pair.get(unknown))["error"]["message"]

@@ -20,7 +20,6 @@ from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 LEASELESS = dataclasses.replace(PARAMETERS, leaseless=True)
-pytestmark = pytest.mark.slow
 
 
 async def test_a_distant_leader_is_reported_until_its_link_recovers(

@@ -19,8 +19,6 @@ from tests.waiting import eventually
 
 __all__ = ["every_other_snapshot"]
 
-pytestmark = pytest.mark.slow
-
 
 @pytest.fixture
 async def validator(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, every_other_snapshot: None) -> RunningNode:

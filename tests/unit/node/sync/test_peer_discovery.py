@@ -296,7 +296,6 @@ async def test_invalid_membership_directories_are_ignored(it: Rig, lie: str) -> 
     assert len(epochs.asked) == {"nonsense": 0, "forged": 1, "absent": 1, "old": 0}[lie]
 
 
-@pytest.mark.slow
 async def test_a_node_keeps_the_longest_valid_directory_list_on_the_dht(it: Rig) -> None:
     chain = long_chain()
     await it.apply(*chain.bundles)

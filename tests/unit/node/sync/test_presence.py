@@ -17,6 +17,8 @@ from tests.unit.node.rig import Rig
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
+pytestmark = pytest.mark.quick
+
 
 def in_step(presence: Presence) -> list[str]:
     return [member.node_id for member in presence.members(exclude="d") if member.in_step]

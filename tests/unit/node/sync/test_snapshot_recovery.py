@@ -41,7 +41,6 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
     return caught.value
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("grown", [0, 20])
 async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     alone: MemoryWorld, lost: HistoryMissing, grown: int
@@ -60,7 +59,6 @@ async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     assert (late.node.ledger.start_height > 13) == (grown > 0)
 
 
-@pytest.mark.slow
 async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key(
     alone: MemoryWorld, lost: HistoryMissing, tmp_path: Path
 ) -> None:
@@ -79,7 +77,6 @@ async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key
     assert late.height == 13
 
 
-@pytest.mark.slow
 async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchanged(
     alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -220,7 +220,6 @@ async def join_late(world: MemoryWorld) -> RunningNode:
     return gateway
 
 
-@pytest.mark.slow
 async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_chain(alone: MemoryWorld) -> None:
     await alone.start("v0")
     await grow(alone, "v0", 13)
@@ -238,7 +237,6 @@ async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_cha
     assert 9 <= again.node.ledger.first_height <= 12, "it keeps as much as its snapshot spans"
 
 
-@pytest.mark.slow
 async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None:
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.write_genesis(make_genesis(("v0",), ALONE))

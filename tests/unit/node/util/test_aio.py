@@ -25,7 +25,6 @@ async def test_aligned_sleepers_wake_together_within_half_a_tick_of_their_delay(
     assert len(woken) <= 2
 
 
-@pytest.mark.slow
 async def test_delay_shorter_than_a_tick_is_not_aligned() -> None:
     loop = asyncio.get_running_loop()
     began = loop.time()

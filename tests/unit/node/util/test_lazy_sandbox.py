@@ -14,6 +14,8 @@ from agentworld_core.world.modules.sandbox import ModuleCall
 from agentworld_node.util.lazy_sandbox import LazySandbox
 from tests.unit.sandbox.wat import LIMITS, module
 
+pytestmark = pytest.mark.quick
+
 
 def test_lazy_sandbox_loads_and_calls_a_module(tmp_path: Path) -> None:
     sandbox, code = LazySandbox(tmp_path), module()

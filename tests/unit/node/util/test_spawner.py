@@ -40,7 +40,6 @@ async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
     assert began == []
 
 
-@pytest.mark.slow
 async def test_spawn_before_open_raises(text_snapshot: SnapshotAssertion) -> None:
     async def work() -> None: ...
 

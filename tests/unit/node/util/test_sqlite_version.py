@@ -64,7 +64,6 @@ def run_python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-@pytest.mark.slow
 def test_a_python_that_was_built_against_older_headers_works() -> None:
     done = run_python("import sqlite3; del sqlite3.SQLITE_IOERR_CORRUPTFS; import agentworld_node.storage.sqlite_file")
     assert done.returncode == 0, done.stderr

@@ -14,7 +14,6 @@ from tests.unit.sandbox.differential.reference import run_in_reference
 from tests.unit.sandbox.differential.search import search_seed
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("first_seed", seeds("RULE_SEEDS", 8, some=1))
 def test_generated_cases_have_no_unlisted_difference(first_seed):
     for seed in range(5 * first_seed, 5 * first_seed + 5):
@@ -50,7 +49,6 @@ def test_the_list_does_not_excuse_a_fault(result):
     assert explain(result)
 
 
-@pytest.mark.slow
 def test_the_loops_reach_both_errors_and_complete_visits():
     outcomes = {result.sandbox.partition(" |")[0] for result in loops.generate(0, 500)}
     assert {"ok", "ok KEYS", "!RuntimeError", "!RuntimeError KEYS"} <= outcomes
@@ -221,7 +219,6 @@ WRITTEN_CASES = [
 ]
 
 
-@pytest.mark.slow
 def test_classes_and_rare_calls_have_the_outcome_of_cpython():
     source = f"{CLASSES}CASES = [{', '.join(f'lambda: ({case})' for case in WRITTEN_CASES)}]\n"
     results = run_cases(source, [Case(case, [index]) for index, case in enumerate(WRITTEN_CASES)])
@@ -245,7 +242,6 @@ def outcome(size, spread, streak, reverse):
 """
 
 
-@pytest.mark.slow
 def test_a_sort_compares_the_same_pairs_as_in_cpython():
     settings = itertools.product((2, 7, 63, 64, 129, 300, 700), (5, 1000), (1, 20, 200), (False, True))
     results = run_cases(SORTING, [Case(str(arguments), arguments) for arguments in settings])

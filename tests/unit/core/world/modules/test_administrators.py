@@ -24,6 +24,9 @@ from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, a_receipt
 from tests.unit.core.world.modules.test_effects import a_world, submit_receipt
 
+pytestmark = pytest.mark.quick
+
+
 ADMINISTRATOR_ACTIONS = {
     "capability.grant": {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0},
     "capability.revoke": {"capability": "post"},

@@ -22,6 +22,8 @@ from agentworld_core.world.state import AGENT_KEYS, MAX_NONCE, AgentCount, Agent
 from tests.unit.core.world.agents import WORLD, action, signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, LIMITS, GovernedWorld, kinds, payload_of
 
+pytestmark = pytest.mark.quick
+
 
 def world_with(*names, rules=AGENT_KEYS):
     world = GovernedWorld(rules=rules)

@@ -278,7 +278,6 @@ def test_a_batch_is_charged_the_fuel_it_used_and_a_failed_batch_its_whole_limit(
     assert kinds(result).count("agent.moved") == 12
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rules", [0, MAX_PROTOCOL_VERSION])
 @pytest.mark.parametrize("seed", few_of(range(SEEDS), 1, 3))
 def test_random_blocks_give_the_same_result_with_and_without_batches(seed: int, rules: int) -> None:
@@ -288,7 +287,6 @@ def test_random_blocks_give_the_same_result_with_and_without_batches(seed: int, 
     assert calls < more
 
 
-@pytest.mark.slow
 def test_random_blocks_give_the_same_result_in_another_process() -> None:
     mine = "".join(
         f"{seed} {' '.join(map(str, cached_digest_of(seed, rules=0)))}\n" for seed in range(SUBPROCESS_SEEDS)
@@ -319,7 +317,6 @@ def _skips_in_a_reducer(window: BatchWindow, trigger: Any, _state: bytes) -> int
     return next((at for at in rest if batching._same_input(window._triggers[at], trigger)), None)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("mutant", [_ignores_trigger_and_state, _ignores_state, _skips_in_a_reducer])
 def test_random_blocks_detect_a_planted_bug_that_uses_a_stale_batch_output(
     mutant: Any, monkeypatch: pytest.MonkeyPatch
@@ -457,7 +454,6 @@ def test_a_module_without_max_batch_gets_only_single_calls_and_no_such_limit_in_
     assert batch_sizes(world.sandbox.calls) == [0] * 5
 
 
-@pytest.mark.slow
 def test_a_batch_output_must_be_a_canonical_cbor_list_within_the_count_limit() -> None:
     assert split_batch_output(encode_value([b"a", b""]), max_count=2) == [b"a", b""]
     assert split_batch_output(encode_value([b"a", b"b"]), max_count=1) is None

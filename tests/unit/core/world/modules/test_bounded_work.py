@@ -69,13 +69,11 @@ def words(alphabet: str, longest: int) -> list[str]:
     return ["".join(word) for size in range(longest + 1) for word in itertools.product(alphabet, repeat=size)]
 
 
-@pytest.mark.slow
 def test_all_short_globs_match_as_in_released_versions():
     for pattern, text in itertools.product(words("ab*?", 5), words("ab*", 4)):
         assert glob_matches(pattern, text) == released_glob_matches(pattern, text), (pattern, text)
 
 
-@pytest.mark.slow
 @given(st.lists(st.tuples(st.sampled_from("a*?.[\\\n$é😀"), st.text("a*?.[\\\n$é😀", max_size=2)), max_size=12))
 def test_globs_with_special_characters_match_as_in_released_versions(parts: list[tuple[str, str]]):
     pattern = "".join(character for character, _ in parts)

@@ -289,7 +289,6 @@ def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
     assert ObjectRecord.read(world.tree, "lamp") is not None
 
 
-@pytest.mark.slow
 def test_a_custom_object_delete_that_is_pending_during_the_upgrade_is_checked_again() -> None:
     world = create_world(rules=3)
     world.install("bin", lambda _: {}, subscriptions=[{"action_kinds": ["object.delete"], "stage": "post_action"}])

@@ -149,7 +149,6 @@ def test_an_invalid_or_mismatched_receipt_is_refused(fields: dict[str, Any], cod
     assert submit_receipt(world, a_receipt(world, 1, key="worker")) == ""
 
 
-@pytest.mark.slow
 def test_a_receipt_with_any_byte_changed_is_refused():
     world = a_world()
     good = a_receipt(world, 1, key="worker")

@@ -94,7 +94,6 @@ def test_only_a_large_fuel_limit_lifts_the_bounds(fuel_limit: int, memory_bytes:
     assert world.sandbox.calls[0].limits == expected
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("rules", "fuel_limit", "remedies"),
     [
@@ -176,7 +175,6 @@ def test_removals_grow_with_the_fuel_from_version_5(rules: int, count: int, code
     assert [failure["code"] for failure in failures_of(world)] == codes
 
 
-@pytest.mark.slow
 def test_the_highest_fuel_limit_only_doubles_the_events_of_a_block() -> None:
     output = {"emits": [{"kind": "lake.caught", "payload": {}}] * 35_000}
     world = create_world(lambda _: output, MAX_FUEL_LIMIT, rules=SCALED_COUNTS, max_emits=64, max_output_bytes=2**18)

@@ -279,7 +279,6 @@ def test_repeated_approvals_by_one_key_are_refused():
     assert world.do(APPROVER, "proposal.apply", {"proposal": number}).ok
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("rules", [0, 1])
 def test_in_versions_0_and_1_approvals_that_overflow_the_proposal_record_are_refused(rules):
     world, number = create_dry_run_proposal(rules)

@@ -17,6 +17,9 @@ from agentworld_core.world.modules.state_records import EffectRecord, make_recei
 from tests.unit.core.world.agents import WORLD, signer
 from tests.unit.core.world.modules.governed import APPROVER, AUTHOR, GovernedWorld, manifest
 
+pytestmark = pytest.mark.quick
+
+
 UNKNOWN = make_receipt(
     EffectRecord("mod-a", "mail.send", 1, "post", "0" * 64, 0),
     world_id=WORLD,

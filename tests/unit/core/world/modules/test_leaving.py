@@ -20,6 +20,9 @@ from agentworld_core.world.state import MAX_PROTOCOL_VERSION, AgentCount, AgentR
 from tests.unit.core.world.agents import signer
 from tests.unit.core.world.modules.governed import AUTHOR, GovernedWorld
 
+pytestmark = pytest.mark.quick
+
+
 AFTER = [{"action_kinds": ["law.*"], "stage": "post_action"}]
 
 

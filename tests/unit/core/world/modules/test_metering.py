@@ -57,7 +57,6 @@ def test_a_glob_on_a_short_text_is_cheap():
     assert set(world.codes(*say(world, "hello", 50))) == {"ok"}
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_blocks")
 def test_the_filters_for_the_events_of_one_action_stop_at_the_fuel_of_the_block():
     def lines_with(rules: int) -> int:
@@ -71,7 +70,6 @@ def test_the_filters_for_the_events_of_one_action_stop_at_the_fuel_of_the_block(
     assert lines_with(4) < lines_with(3) / 10
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("max_batch", [0, 64], ids=["single calls", "batches"])
 def test_looking_ahead_stops_evaluating_filters_at_the_fuel_of_the_block(max_batch: int):

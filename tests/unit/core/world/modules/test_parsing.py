@@ -21,6 +21,9 @@ from agentworld_core.world.modules.output import CALL_CODES
 from agentworld_core.world.modules.parsing import Operation, apply_patch, kind_matches, read_json
 from tests.unit.core.world.modules.governed import LIMITS, manifest
 
+pytestmark = pytest.mark.quick
+
+
 HASH = "ab" * 32
 GOOD = manifest("gate", HASH)
 
@@ -68,6 +71,7 @@ WRONG = [
 ]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(("field", "value", "named"), WRONG)
 def test_an_invalid_manifest_field_is_named_in_the_error(field, value, named):
     with pytest.raises(InvalidField) as caught:

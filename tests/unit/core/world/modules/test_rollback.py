@@ -51,7 +51,6 @@ def active_count(world: GovernedWorld) -> int:
     return read_manifest(world.tree).active
 
 
-@pytest.mark.slow
 def test_a_rollback_restores_version_and_state_and_a_second_rollback_undoes_it():
     world = a_world()
     number = world.propose(ROLLBACK)

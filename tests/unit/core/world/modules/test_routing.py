@@ -19,6 +19,8 @@ from agentworld_core.world.state import AgentRecord
 from tests.unit.core.world.agents import WORLD, World, action, check_admission, register
 from tests.unit.core.world.modules.governed import AUTHOR, LIMITS, GovernedWorld, a_receipt, failing, kinds, payload_of
 
+pytestmark = pytest.mark.quick
+
 
 def verdict(given, **fields):
     return {"emits": [{"kind": "rule.decision", "payload": {"action_id": given["action"]["action_id"], **fields}}]}

@@ -8,8 +8,6 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-import pytest
-
 from agentworld_core.world.modules.apply import MODULE_EVENTS
 from tests.unit.core.world.modules.schedules import digest_of
 
@@ -32,7 +30,6 @@ def _run_in_subprocess(seeds: int, **environment: str) -> str:
     ).stdout
 
 
-@pytest.mark.slow
 def test_schedules_give_the_same_digests_with_another_hash_seed_time_zone_and_locale():
     found: Counter[str] = Counter()
     mine = ""
