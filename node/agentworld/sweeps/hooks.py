@@ -133,7 +133,8 @@ def _wrap_sqlite() -> None:
 
 
 def _on_event(event: str, arguments: tuple[Any, ...]) -> None:
-    if event not in _EVENTS or not (trackers := find_trackers()):
+    # An audit hook outlives its module, whose variables Python sets to None at exit.
+    if not _EVENTS or event not in _EVENTS or not (trackers := find_trackers()):
         return
     with untracked():
         caller = _find_caller(inspect.currentframe())

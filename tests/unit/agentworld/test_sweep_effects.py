@@ -2,6 +2,8 @@
 
 import multiprocessing
 import random
+import subprocess
+import sys
 from concurrent.futures import ProcessPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -124,3 +126,15 @@ def test_a_misspelled_parameter_is_not_swallowed(model):
 )
 def test_a_parameter_may_have_no_effect_or_number_the_replicates(model):
     assert len(batch_run(model, {"tax": [0, 40]})) == 2
+
+
+def test_a_finalizer_that_runs_after_the_modules_are_cleared_prints_no_error():
+    script = """
+import os, sys
+from agentworld.sweeps import hooks
+sys.addaudithook(hooks._on_event)
+class Late:
+    def __del__(self, audit=sys.audit): audit("open", "file", "r", 0)
+os.late = hooks, Late()
+"""
+    assert subprocess.run([sys.executable, "-c", script], capture_output=True, check=True).stderr == b""
