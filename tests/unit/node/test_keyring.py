@@ -141,6 +141,7 @@ def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_pat
     keyring.reload(1)
     assert (signs(keyring), keyring.folder.keys.problems) == (ONE.key_id, ()), "this node is behind"
     keyring.revocations.add(statement(ONE.key_id))
+    assert signs(keyring) is None, "a revocation applies before the next reload"
     keyring.reload(1)
     assert [*keyring.folder.keys.signers] == [TWO.key_id]
 

@@ -105,11 +105,12 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
     await alone.height(2)
 
 
-async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path) -> None:
+@pytest.mark.parametrize("reached", [0, 1])
+async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path, reached: int) -> None:
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
         await wipe_nodes(world, "v3")
-        world.material.write_settings({"reached": 1})
+        world.material.write_settings({"reached": reached})
         (again,) = await world.start("v3")
         await eventually(lambda: again.node.health.not_ready() is None, what="it has asked all members for its votes")
         await world.nodes["v0"].stop()  # the quorum now needs v3, which lost its disk

@@ -190,6 +190,14 @@ class TestLiveStreams:
         for answer in answers:
             answer.close()
 
+    async def test_client_receives_only_the_events_of_its_agent(self, http: Http) -> None:
+        await walk(http, 1)
+        await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
+        async with GatewayClient(http.url) as client:
+            # Without an end height, the client reads the stream instead of the list.
+            block = await asyncio.wait_for(anext(client.events(1, wanted=EventFilter((), "bob"))), PATIENCE)
+        assert (block["height"], [event["kind"] for event in block["events"]]) == (2, ["agent.registered"])
+
     async def test_client_search_of_past_events_reads_only_matching_blocks(
         self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
     ) -> None:

@@ -9,7 +9,7 @@ import shutil
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
-from unittest.mock import AsyncMock
+from unittest.mock import AsyncMock, Mock
 
 import obstore
 import pytest
@@ -207,6 +207,32 @@ async def pruned(unpruned: PruningWorld) -> PruningWorld:
     unpruned.configure()
     await unpruned.pruned_through(8)
     return unpruned
+
+
+def create_pruner_with_a_due_page() -> pruning.Pruner:
+    """Return a pruner on mocks that has checked the bucket, and may prune the page that starts at block 1."""
+    ledger, bucket = Mock(first_height=1, write_problem=""), Mock(uploaded_height=1000, problem="", pruning_problem="")
+    ledger.retention.oldest_snapshot, ledger.kept.is_building, bucket.ownership.problem = 1000, False, ""
+    return pruning.Pruner(ledger=ledger, bucket=bucket, pruned=Mock(height=0, is_damaged=False), _has_checked=True)
+
+
+def test_no_page_is_due_while_pruning_is_disabled_history_is_missing_or_the_bucket_fails() -> None:
+    healthy, disabled, incomplete, failing = (create_pruner_with_a_due_page() for _ in range(4))
+    disabled.bucket.settings.content.storage.prune_to_bucket = False
+    incomplete.ledger.first_height = 2
+    failing.bucket.problem = "the upload has failed"
+    assert [pruner._next_page() for pruner in (healthy, disabled, incomplete, failing)] == [1, None, None, None]
+
+
+def test_missing_history_is_checked_at_intervals_unless_the_check_is_the_first_or_follows_damage() -> None:
+    owner, copy, unchecked, damaged = pruners = [create_pruner_with_a_due_page() for _ in range(4)]
+    for pruner in pruners:
+        pruner.ledger.first_height = 2
+    copy.bucket.ownership.problem = "another copy owns the bucket"
+    unchecked._has_checked = False
+    damaged.pruned.is_damaged = True
+    assert (owner._check_interval(), copy._check_interval()) == (pruning.RETRY_SECONDS, pruning.CHECK_SECONDS)
+    assert (unchecked._check_interval(), damaged._check_interval()) == (0, 0)
 
 
 async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:

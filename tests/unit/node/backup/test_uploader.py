@@ -312,7 +312,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
 
 
 @pytest.mark.slow
-@old_layout
+@both_layouts
 async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
@@ -386,7 +386,7 @@ async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new
         "obstore.store.S3Store", lambda *_, prefix, **__: new if prefix.startswith(other.prefix) else store
     )
     async with memory_world(Material(tmp_path)) as world:
-        known = await back_up_blocks(world, store, 7)
+        known = await back_up_blocks(world, store, 12)  # the snapshot of block 10 is newer than the restore point
         await wipe_nodes(world, *world.material.names)
         restored = {"from": as_manifest(SPEC), "height": 6}
         world.material.write_settings({"reached": 6, "restored": restored, "secretsFolder": str(tmp_path)})

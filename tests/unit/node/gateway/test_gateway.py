@@ -330,6 +330,8 @@ class TestSubmission:
         assert known.duplicate
         assert isinstance(fresh, Busy)
         assert len(it.mempool) == 1
+        it.ledger.persistence.full = False
+        assert isinstance((await role.submit([register("bob")]))[0], Accepted)
 
     async def test_duplicates_are_found_before_any_signature_is_checked(
         self, it: Rig, monkeypatch: pytest.MonkeyPatch

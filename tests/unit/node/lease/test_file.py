@@ -33,6 +33,7 @@ async def test_a_record_is_read_as_it_was_written(path: Path) -> None:
     assert await store.read() is None
     first = await store.write(wanted("a", 1, None))
     assert first == LeaseRecord(holder="a", term=1, duration_ms=1000, version="1")
+    assert await store.write(wanted("b", 2, "7")) is None, "a version that does not exist yet"
     assert await FileLeaseStore(path).read() == first
     released = await store.write(wanted(None, 1, "1"))
     assert await store.read() == released == LeaseRecord(holder=None, term=1, duration_ms=1000, version="2")

@@ -256,12 +256,13 @@ def test_files_of_the_user_are_kept_and_their_directory_is_reported_once(
     legacy: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
-    own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/lost+found")]
+    own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/README")]
     for path in own:
         path.touch()
     for _ in range(2):
         DataDir.open(legacy).close()
     assert [path for path in own if not path.exists()] == []
+    assert (legacy / "blobs" / "lost+found").is_dir()
     reports = [record for record in caplog.records if "cannot delete" in record.message and "blobs" in record.message]
     assert [record.levelname for record in reports] == ["WARNING"]
 

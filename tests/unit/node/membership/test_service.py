@@ -192,20 +192,20 @@ class TestDirectories:
         with pytest.raises(KeyRevoked):
             await role.submit_directory(NEXT)
 
-    async def test_a_directory_too_large_for_gossip_does_not_stop_the_service(
+    async def test_a_pending_directory_is_rebroadcast_even_if_it_is_too_large_for_gossip(
         self, it: Rig, monkeypatch: pytest.MonkeyPatch
     ) -> None:
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.01)
         role = it.membership()
-        tried: list[str] = []
+        tried: list[tuple[str, bytes]] = []
 
-        async def refuse(name: str, _payload: bytes) -> None:
-            tried.append(name)
+        async def refuse(name: str, payload: bytes) -> None:
+            tried.append((name, payload))
             raise TooLarge("too large")
 
         monkeypatch.setattr(it.network, "publish", refuse)
         assert (await role.submit_directory(NEXT))["status"] == "waiting"
-        await eventually(lambda: len(tried) > 3)
+        await eventually(lambda: tried.count((DIRECTORIES, encode(NEXT))) > 3)
 
 
 class TestRevocations:
