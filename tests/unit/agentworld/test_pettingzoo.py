@@ -169,6 +169,18 @@ def test_fuel_limit_reaches_the_world(cards):
         limited.step({"ada": THINK, "bob": FOLD})
 
 
+def test_time_passes_by_step_ms_and_a_failed_beat_is_reported_although_no_agent_acts(save_script):
+    class Resting(Cards):
+        def action(self, agent, choice):
+            return None
+
+    failing_beat = "\nfrom agentworld import every_beat\n@every_beat(2)\ndef fall(state):\n    state['missing']\n"
+    env = Resting(save_script("cards.py", CARDS + failing_beat), step_ms=2_000, fast=True)
+    env.reset(seed=1)
+    with pytest.raises(RuleFailed, match="in fall"):
+        env.step({"ada": 0, "bob": 0})
+
+
 def test_environment_without_an_observation_names_both_methods():
     env = WorldEnv([], ["ada"], action_space=spaces.Discrete(1), observation_space=spaces.Discrete(1))
     with pytest.raises(TypeError, match=r"override encode_view\(\) or observe\(\)"):
