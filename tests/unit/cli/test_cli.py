@@ -374,7 +374,8 @@ class TestReadCommands:
     def test_control_characters_in_agent_text_are_escaped(self, node: Node, ada: tuple[str, ...]) -> None:
         escapes = {"\x07": r"\x07", "\x1b": r"\x1b", "\x9b": r"\x9b", "\r": r"\x0d", "\u202e": r"\u202e", "\n": r"\n"}
         texts = [f"a{character}]0;title" for character in escapes]
-        lamp = json.dumps({"object_id": "lamp", "data": {text: text for text in texts}})
+        characters = "".join(escapes)  # `diff` would cut off the last characters of a longer value
+        lamp = json.dumps({"object_id": "lamp", "data": {characters: characters}})
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         invoke("submit", *ada, "object.create", lamp, *send_to_ada(texts))
         followed = invoke("follow", "--from", 2, "--no-follow").stdout

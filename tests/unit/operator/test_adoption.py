@@ -86,6 +86,7 @@ async def test_malformed_uid_is_not_inserted_into_a_suggested_command() -> None:
 
 async def test_deleted_world_leaves_only_its_data_which_a_new_one_adopts_with_the_suggested_command() -> None:
     harness = await running(2)
+    await harness.once()  # the operator now remembers the World that is about to be deleted
     before, head = data(harness), harness.world["head"]["height"]
     await delete(harness)
     assert (kinds(harness), data(harness)) == (KEPT, before)

@@ -41,6 +41,7 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapsho
     harness = await with_blocks()
     assert recorded_height(harness) > 0
     assert len(harness.nodes.restarts) == 5, "telling the nodes replaces no pod"
+    await harness.once()  # the operator now remembers the healthy world
     lose_all(harness)
     await harness.settle()
     for condition in ("Ready", "QuorumAvailable"):

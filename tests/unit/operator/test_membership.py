@@ -218,7 +218,7 @@ async def test_finalizer_of_an_older_operator_is_removed(world_is_there: bool) -
 
 
 async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod() -> None:
-    harness = await running(2)
+    harness = await running(4)  # a smaller world would refuse to remove the member anyway
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
     assert "aurora-1" in harness.kube.names("Validator")
