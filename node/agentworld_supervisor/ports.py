@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 import errno
+import functools
 import itertools
 import secrets
 import socket
+from collections.abc import Iterator
 
 from agentworld_core.errors import NotAvailable
 
@@ -13,7 +15,11 @@ LOOPBACK = "127.0.0.1"
 MIN_PORT = 15_000
 MAX_PORT = 32_767
 _MAX_ATTEMPTS = 1_000
-_port_counter = itertools.count(secrets.randbelow(MAX_PORT - MIN_PORT))
+
+
+@functools.cache  # drawn at import, the start would be the same in all forks
+def _port_counter() -> Iterator[int]:
+    return itertools.count(secrets.randbelow(MAX_PORT - MIN_PORT))
 
 
 def free_port() -> int:
@@ -24,7 +30,7 @@ def free_port() -> int:
     """
     for _ in range(_MAX_ATTEMPTS):
         # The counter never repeats a recent port, which may look free only because its node is not listening yet.
-        port = MIN_PORT + next(_port_counter) % (MAX_PORT - MIN_PORT)
+        port = MIN_PORT + next(_port_counter()) % (MAX_PORT - MIN_PORT)
         if is_free(port):
             return port
     raise NotAvailable(

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import dataclasses
+import functools
 import itertools
 import json
 import logging
@@ -59,11 +60,15 @@ MAX_RECENT_READS = 1024
 """The reads of the blocks since the bucket's last snapshot. Any further ones count as old blocks."""
 MAX_RECENT_BYTES = 256 * 1024 * 1024
 MAX_SCANS_PER_FOLDER = 4
-_FIRST_FOLDER = secrets.randbits(32)
 MAX_DAMAGED_RANGES = 16
 MAX_MESSAGE_LENGTH = 900
 
 Check = Callable[[], Awaitable[str]]
+
+
+@functools.cache  # drawn at import, it would be the same in all nodes of a local world
+def _draw_first_folder() -> int:
+    return secrets.randbits(32)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -300,7 +305,7 @@ class _Scan:
         # Listings are the main cost of a scan, so the nodes share the older folders.
         turn, pause = divmod(last.count, min(MAX_SCANS_PER_FOLDER, len(self._ledger.next_directory().members)))
         if not pause:
-            heights.append(folders[(_FIRST_FOLDER + turn) % len(folders)])
+            heights.append(folders[(_draw_first_folder() + turn) % len(folders)])
         missing, empty = list[range](), list[range]()
         for first in sorted({height - (height - 1) % span for height in (*heights, index.first_missing) if height}):
             folder = f"{self._ledger.genesis_hash}/{segment_folder(first).rpartition('/')[0]}"

@@ -149,3 +149,24 @@ def test_a_forked_server_passes_on_the_cpu_time_and_ignores_the_working_director
         "True\n",
         "ModuleNotFoundError: No module named 'shadow'",
     )
+
+
+def test_no_module_of_a_fork_server_draws_a_random_value_at_its_import() -> None:
+    """All forks would share the value, and for example choose the same ports."""
+    script = """
+import importlib, os, random, sys
+
+def draw(size, original=os.urandom):
+    frame = sys._getframe()
+    while frame.f_code.co_name != "<module>":
+        frame = frame.f_back
+    if frame.f_globals["__name__"].startswith("agentworld"):
+        print(frame.f_globals["__name__"])
+    return original(size)
+
+os.urandom = random._urandom = draw
+for name in sys.argv[1:]:
+    importlib.import_module(name)
+"""
+    result = processes.run([sys.executable, "-c", script, *processes.PRELOADED])
+    assert (result.returncode, result.stdout) == (0, "")
