@@ -181,7 +181,7 @@ def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_p
     backup = unpack(tmp_path)["whole"]
     folder = shutil.copytree(backup, tmp_path / "data")
     DataDir.open(folder).close()
-    change(folder, "DELETE FROM receipts")
+    change(folder, "DELETE FROM receipts WHERE true")  # SQLite 3.34 counts no rows without a condition
     shutil.copytree(backup, folder, dirs_exist_ok=True)
     DataDir.open(folder).close()
     assert contents_of(folder) == contents_of(backup)
