@@ -31,6 +31,8 @@ log = logging.getLogger(__name__)
 
 MIN_BACKOFF_SECONDS, MAX_BACKOFF_SECONDS = 1.0, 30.0
 """The backoff before kopf is restarted. The delay doubles with each restart, up to the maximum."""
+STOP_SECONDS = 5.0
+"""The time for kopf's orderly stop. Its remaining tasks are then cancelled."""
 
 OnEvent = Callable[[str, str, dict[str, Any]], object]
 """Callback for a watch event. It receives the object's kind, the event type (such as ``DELETED``) and the object."""
@@ -95,7 +97,13 @@ async def _run_kopf(registry: kopf.OperatorRegistry, namespaces: Sequence[str]) 
         clusterwide=not namespaces,
         namespaces=namespaces,
     )
-    done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    finally:
+        # These tasks end kopf's workers and close its session. If the workers were cancelled first, it would stay open.
+        for task in tasks:
+            task.cancel()
+        await asyncio.wait(tasks, timeout=STOP_SECONDS)
     for task in done:
         task.result()
 

@@ -1,6 +1,7 @@
 """Tests of the operator process: settings, controller loop, probes, metrics, watches and command line."""
 
 import asyncio
+import gc
 from collections import Counter
 from pathlib import Path
 from typing import Any
@@ -102,10 +103,16 @@ async def test_the_operator_notices_a_new_world_through_its_watches(
             await eventually(lambda: api.watches == len(OWN_KINDS), "the watches")
             api.kube.put(manifest("World", "aurora", {"paused": True}))
             await eventually(lambda: api.kube.read("World", "aurora").get("status"), "the status")
+            for number in range(30):
+                api.kube.put(manifest("World", f"late-{number}", {"paused": True}))
+            await asyncio.sleep(0.003)  # kopf is now starting a worker for each
         finally:
             serving.cancel()
             await asyncio.wait([serving])
             await kube.close()
+            await asyncio.sleep(0.05)  # the server would not close a connection that it is still accepting
+    del serving, controller
+    gc.collect()  # an unclosed session or an abandoned worker warns now, which fails the test
 
 
 async def test_world_deleted_during_a_poll_is_skipped() -> None:
