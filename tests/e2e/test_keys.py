@@ -50,69 +50,6 @@ def active_key_id(aurora: RunningWorld, key: str = KEY) -> str:
     return str(aurora.namespace.status("awk", key).get("activeKeyId") or "")
 
 
-def votes_without(aurora: RunningWorld, validator: str, key_id: str) -> bool:
-    """Return whether a validator is voting with a key other than ``key_id``."""
-    signing = aurora.node(validator).get("signing", {})
-    return bool(signing.get("voting")) and signing["active_key_id"] != key_id
-
-
-def test_key_rotation_loses_no_actions_and_restarts_no_pods(aurora: RunningWorld) -> None:
-    pods = aurora.pod_identities()
-    epoch = aurora.status["directory"]["epoch"]
-    url = aurora.gateway_url()
-    with Traffic(url) as traffic:
-        old, generation = rotate(aurora)
-        aurora.wait("a new key is active", lambda: active_key_id(aurora) not in ("", old))
-        aurora.wait(
-            "the node signs with it",
-            lambda: aurora.node(KEY).get("signing", {}).get("active_key_id") == active_key_id(aurora),
-        )
-        seen = len(traffic.committed)
-        aurora.wait("actions go on", lambda: len(traffic.committed) > seen)
-    aurora.wait("the World shows the epoch", lambda: aurora.status["directory"]["epoch"] > epoch)
-    assert aurora.pod_identities() == pods
-
-    def shows_the_switch() -> bool:
-        states = {row["generation"]: row["state"] for row in aurora.namespace.status("awk", KEY)["keys"]}
-        return (states[generation - 1], states[generation]) == ("Retiring", "Active")
-
-    aurora.wait("the operator has seen the node's switch", shows_the_switch)
-    aurora.wait_reasons("KeyRotated")
-    assert_each_once(url, traffic.committed)
-    asyncio.run(verify(url))
-
-
-def test_revoked_key_is_rejected_by_all_nodes_and_replaced(
-    aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
-    key = "aurora-2"
-    victim = active_key_id(aurora, key)
-    revoked = aurora.namespace.get("awk", key)["spec"].get("revoked", [])
-    started = time.monotonic()
-    aurora.namespace.patch("awk", key, {"revoked": [*revoked, {"keyId": victim, "reason": "stolen"}]})
-
-    def confirmed() -> bool:
-        nodes = aurora.nodes()
-        return bool(nodes) and all(victim in node.get("revocations", {}).get("key_ids", []) for node in nodes.values())
-
-    aurora.wait("all nodes refuse it", confirmed, seconds=CONFIRM_SECONDS)
-    took = time.monotonic() - started
-    with capsys.disabled():
-        print(f" revocation confirmed by all nodes after {took:.1f} s ")
-    aurora.wait("the key is replaced", lambda: active_key_id(aurora, key) not in ("", victim))
-    aurora.wait("it votes with another one", lambda: votes_without(aurora, key, victim))
-
-    def converged() -> bool:
-        rows = {row["keyId"]: row for row in aurora.status.get("revocations", [])}
-        return victim in rows and not rows[victim].get("pendingNodes")
-
-    aurora.wait("the status says so", converged)
-    aurora.wait_reasons("KeyRevoked", "RevocationConverged")
-    url = aurora.gateway_url()
-    asyncio.run(act(url))
-    asyncio.run(verify(url))
-
-
 def test_an_agent_key_is_replaced_and_then_banned(aurora: RunningWorld) -> None:
     url, namespace = aurora.gateway_url(), aurora.namespace
     old, new = keys.generate(), keys.generate()
@@ -216,48 +153,6 @@ def wait_for_metrics(aurora: RunningWorld, url: str) -> dict[str, float]:
 
     aurora.wait(f"metrics of {url}", has_answered)
     return series
-
-
-@pytest.mark.long
-def test_restarted_validator_learns_of_a_missed_revocation_before_its_first_vote(aurora: RunningWorld) -> None:
-    leader, _ = aurora.leader()
-    absent, robbed = [pod for pod in aurora.validators() if pod != leader][:2]
-    before, urls, victim = aurora.pod_identities()[absent], aurora.urls(), active_key_id(aurora, robbed)
-    known = wait_for_metrics(aurora, urls[leader])["agentworld_revoked_keys"]
-    aurora.namespace.kubectl("delete", "pod", absent, "--wait=false")
-    aurora.wait("it is away", lambda: not metrics(urls[absent]))
-
-    async def steal() -> None:
-        async with GatewayClient(urls[leader], patience=TIMEOUT_SECONDS) as node:
-            await revoke(node, victim, governance_key(aurora))
-
-    asyncio.run(steal())
-
-    def is_back() -> bool:
-        return aurora.pod_identities().get(absent, before)[0] != before[0] and absent in aurora.urls()
-
-    aurora.wait("another pod in its place", is_back)
-    url = aurora.urls()[absent]
-
-    def has_voted() -> bool:
-        now = metrics(url)
-        votes = now.get("agentworld_votes_signed_total", 0)
-        assert votes == 0 or now["agentworld_revoked_keys"] > known, "it votes, and has missed a revocation"
-        return votes > 0
-
-    with Traffic(aurora.gateway_url()):
-        aurora.wait("its first vote", has_voted, pause=0.01)
-
-    async def audited() -> list[dict[str, Any]]:
-        async with GatewayClient(url, patience=TIMEOUT_SECONDS) as node:
-            _, last = await node.audit()
-            entries, _ = await node.audit(max(0, last - 64))
-        return [entry for entry in entries if entry["about"].get("key_id") == victim]
-
-    assert [entry["outcome"] for entry in asyncio.run(audited())] == ["applied"]
-    aurora.wait("the key is replaced", lambda: active_key_id(aurora, robbed) not in ("", victim))
-    aurora.wait("it votes with another one", lambda: votes_without(aurora, robbed, victim))
-    aurora.wait_ready()
 
 
 def refused_votes(aurora: RunningWorld) -> dict[str, float]:

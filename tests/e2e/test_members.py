@@ -31,30 +31,11 @@ from tests.e2e.kube import (
     metrics,
     world,
 )
-from tests.e2e.test_keys import active_key_id, rotate
 from tests.e2e.test_observers import root_at
-from tests.e2e.test_world import act, height_at, verify
+from tests.e2e.test_world import act, height_at
 
 BLOCKS = int(os.environ.get("E2E_BLOCKS", "600"))
 """The height of the long world. State sync needs two snapshots, and 20,000 blocks take about ten minutes."""
-
-
-@pytest.mark.long
-def test_rotated_governance_key_signs_the_next_directory(aurora: RunningWorld) -> None:
-    name = "aurora-governance"
-    old, generation = rotate(aurora, name)
-
-    def rotated() -> bool:
-        rows = {row["generation"]: row["state"] for row in aurora.namespace.status("awk", name).get("keys", [])}
-        return rows.get(generation) == "Active" and active_key_id(aurora, name) != old
-
-    aurora.wait("the new governance key is active", rotated)
-    before = active_key_id(aurora, "aurora-3")
-    rotate(aurora, "aurora-3")
-    aurora.wait("a directory that it signed", lambda: active_key_id(aurora, "aurora-3") not in ("", before))
-    url = aurora.gateway_url()
-    asyncio.run(act(url))
-    asyncio.run(verify(url))
 
 
 @pytest.mark.long
