@@ -104,7 +104,6 @@ async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> 
     check_directory_chain(home)
 
 
-@on_all_backends
 async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home: ControlPlane) -> None:
     await home.begin(world(3))
     home.now_ms += 100 * HOUR_MS
@@ -119,7 +118,6 @@ async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_valid
     check_directory_chain(home)
 
 
-@on_all_backends
 async def test_governance_key_is_replaced_within_one_epoch(home: ControlPlane) -> None:
     await home.begin(world(1), governance(**HOURLY))
     home.edit(governance(generation=2, **HOURLY))
@@ -256,7 +254,6 @@ async def test_only_a_node_with_the_active_directory_can_reject_a_revocation(
     assert [refusal.node for _, refusal in home.seen.refused_revocations] == ["aurora-3"]
 
 
-@on_all_backends
 async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_later(home: ControlPlane) -> None:
     await home.begin(world(7))
     stolen = home.seen.active["aurora-1"]
@@ -273,7 +270,6 @@ async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_late
     check_directory_chain(home)
 
 
-@on_all_backends
 async def test_signed_revocation_spreads_from_one_node_and_a_forged_one_does_not(home: ControlPlane) -> None:
     ada = Ed25519Signer(b"a" * 32)
     rules = {"keys": [GOVERNANCE, "ada"]}

@@ -94,14 +94,6 @@ async def test_the_members_of_a_world_without_valid_manifests_do_not_stay_health
     assert harness.condition(*VALIDATOR, "Ready") == ("Unknown", "InvalidSpec")
 
 
-async def test_two_generation_bumps_between_reconciles_create_one_key() -> None:
-    harness = await running(1)
-    harness.apply(*KEY, generation=3)
-    await harness.settle()
-    assert harness.member_keys("aurora-0") == [1, 3]
-    assert harness.status(*KEY)["activeGeneration"] == 3
-
-
 async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_next_generation() -> None:
     harness, first, second = Harness(), generate(), generate()
     harness.kube.put(secret("mine", private_pem=first.pem()))

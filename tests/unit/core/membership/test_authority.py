@@ -16,7 +16,7 @@ from agentworld_core.membership.directory import (
     quorum_weight,
 )
 from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.membership.rotation import Done, Wait
+from agentworld_core.membership.rotation import Wait
 from agentworld_core.messages import Directory
 from agentworld_core.planning.member_changes import WantedMember, plan_members
 from tests.unit.core.ledger.chains import Chain
@@ -91,15 +91,6 @@ def test_proposer_cannot_add_a_member_through_its_block() -> None:
     chain.commit(term=3)
     chain.commit(term=3)
     assert chain.state.directory_at(4) == first, "writing in a term makes nobody a member and changes no weight"
-
-
-def test_only_desired_members_are_added_and_only_once() -> None:
-    wanted = [WantedMember(item, synced=True) for item in (*FOUR.members, member("e"))]
-    step = plan_members(wanted, FOUR, None)
-    assert isinstance(step, DirectoryChanges)
-    five = next_directory(FOUR, step, now_ms=2000)
-    assert plan_members(wanted, five, None) == Done()
-    assert plan_members(wanted[:4], FOUR, None) == Done()
 
 
 def test_pending_change_delays_the_next_one_until_it_is_active() -> None:

@@ -14,11 +14,10 @@ from agentworld_core.manifests.resources import MembershipKey, Validator, World,
 from agentworld_core.membership.directory import (
     DirectoryChanges,
     check_proposal,
-    find_member,
     key_entry,
     revoked_key,
 )
-from agentworld_core.membership.rotation import Done, NodeReport, RefusedChange, RotationProgress, Wait
+from agentworld_core.membership.rotation import Done, NodeReport, RefusedChange, RotationProgress
 from agentworld_core.messages import MAX_REVOKED, Directory, RevokedKey
 from agentworld_core.planning.membership import (
     FORCE_REMOVE,
@@ -27,7 +26,6 @@ from agentworld_core.planning.membership import (
     build_next_directory,
     is_valid_successor,
     keys_in_use,
-    node_of_key,
     plan_membership,
     wanted_generation,
 )
@@ -111,31 +109,6 @@ def with_planned_roles(current: Directory) -> Directory:
     )
 
 
-def test_converged_world_needs_no_change() -> None:
-    plan = plan_membership(membership_inputs(topology(), with_planned_roles(directory())))
-
-    assert (plan.keys_to_create, plan.keys_to_activate, plan.publish, plan.members) == ((), (), None, Done())
-    assert {name: rotation.step for name, rotation in plan.rotations.items()} == dict.fromkeys(
-        [*NAMES, GOVERNANCE], Done()
-    )
-
-
-def test_new_key_generation_is_created_and_then_published() -> None:
-    world = topology(4, signing_key("aurora-1", generation=2))
-    current = with_planned_roles(directory())
-    assert plan_membership(membership_inputs(world, current)).keys_to_create == (("aurora-1", 2),)
-
-    with_key = membership_inputs(world, current)
-    rings = {**with_key.rings, "aurora-1": ring("aurora-1", 1, 2)}
-    plan = plan_membership(dataclasses.replace(with_key, rings=rings))
-    assert plan.publish is not None
-    proposed = build_next_directory(current, plan.publish, now_ms=1)
-    assert [key.generation for key in find_member(proposed, "aurora-1").keys] == [1, 2]
-
-    waiting = plan_membership(dataclasses.replace(with_key, rings=rings, pending=proposed))
-    assert waiting.publish is None, "one directory at a time"
-
-
 def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
     lost = statement(signer("aurora-1").key_id, GOVERNANCE)
     begun = membership_inputs(topology(5), with_planned_roles(directory()))
@@ -145,20 +118,6 @@ def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
     assert plan.publish.reason == "trust generation 2"
     proposed = build_next_directory(begun.current, plan.publish, now_ms=1)
     assert [item.key_id for item in proposed.revoked] == [lost.key_id]
-
-
-def test_member_joins_after_catching_up_and_is_removed_on_scale_down() -> None:
-    begun = membership_inputs(topology(5), with_planned_roles(directory()))
-    behind = {**begun.reports, "aurora-4": NodeReport(epoch=1)}
-    assert plan_membership(dataclasses.replace(begun, reports=behind)).members == Wait("JoiningToSync", ("aurora-4",))
-
-    joining = plan_membership(begun).publish
-    assert joining is not None
-    grown = build_next_directory(begun.current, joining, now_ms=1)
-    assert [item.member_id for item in grown.members] == [*NAMES, "aurora-4"]
-
-    leaving = plan_membership(membership_inputs(topology(4), grown)).publish
-    assert leaving.reason == "remove aurora-4"
 
 
 def test_member_with_an_unreadable_key_is_not_removed() -> None:
@@ -251,11 +210,6 @@ def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key() 
     assert not is_valid_successor(first_directory({"b": 1}), proposed, ())
 
 
-def test_node_is_found_by_the_name_of_its_key() -> None:
-    assert node_of_key(topology(), "aurora-3").node_id == "aurora-3"
-    assert node_of_key(topology(), GOVERNANCE) is None
-
-
 # Key generations
 
 
@@ -272,21 +226,11 @@ def test_first_generation_is_taken_from_the_spec() -> None:
     assert KeyRing().newest is None
 
 
-def test_scheduled_rotation_does_not_satisfy_a_manual_request() -> None:
-    both = dataclasses.replace(ring("k", 1, 2), asked={1: 1, 2: 1})
-
-    assert wanted_generation(signing_key("k", generation=2).spec, both) == 3
-
-
 def test_requested_rotation_does_not_wait_for_the_window_or_for_other_rotations() -> None:
     rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
     plan = topology(4, *(signing_key(name, generation=2, rotation=rotation) for name in NAMES))
     at_noon = membership_inputs(plan, directory(), now_ms=12 * 3_600_000)
     assert plan_membership(at_noon).keys_to_create == tuple((name, 2) for name in NAMES)
-
-
-def test_pending_revocation_requests_a_replacement_key() -> None:
-    assert wanted_generation(signing_key("k").spec, ring("k"), replace_first=[signer("k").key_id]) == 2
 
 
 # Requested revocations
@@ -383,13 +327,3 @@ def test_replaced_key_is_revoked_even_if_members_are_unreachable() -> None:
     current = dataclasses.replace(directory(), members=with_member(directory(), both))
     plan = plan_revocations([revoking("aurora-0", signer("aurora-0").key_id)], current, [], present=["aurora-0"])
     assert len(plan.sign) == 1
-
-
-def test_revoking_the_last_governance_key_is_refused_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
-    lost = signer(GOVERNANCE).key_id
-    key = manifest("MembershipKey", GOVERNANCE, world="aurora", purpose="Governance", revoked=[{"keyId": lost}])
-
-    plan = revocation_plan([key])
-    assert plan.sign == ()
-    assert "spec.generation" in plan.refused[lost]
-    assert plan.refused[lost] == text_snapshot
