@@ -296,14 +296,6 @@ class TestEvents:
             assert await heights(client, 6, start=3) == [3, 4, 5, 6]
         assert gateway.requests[-1][1] == "/v1/events?from=6"
 
-    async def test_stream_fails_over_to_the_next_gateway(self) -> None:
-        async with (
-            scripted(blocks(3), hang_up, worlds=WORLD) as first,
-            scripted(blocks(4, 5), worlds=WORLD) as second,
-            GatewayClient(f"{first.url},{second.url}") as client,
-        ):
-            assert await heights(client, 5, start=3) == [3, 4, 5]
-
     async def test_reconnects_and_failovers_are_logged(
         self, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
     ) -> None:

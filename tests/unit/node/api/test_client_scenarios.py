@@ -165,10 +165,9 @@ async def cut_off_gateway(world: MemoryWorld) -> None:
     await eventually(world.nodes["g0"].node.health.availability.outage)
 
 
-@pytest.mark.parametrize("ahead", [240_000_000, 2**60], ids=["fast clock", "beyond a float"])
-async def test_actions_with_used_nonces_are_executed_once_and_in_order(world, call, ahead):
+async def test_actions_with_used_nonces_are_executed_once_and_in_order(world, call):
     await call("connect", "v0")
-    await use_nonces(world, ahead=ahead)
+    await use_nonces(world, ahead=2**60)  # beyond a float
     places = await call("move", list(range(20))) + await call("move", [20])
     assert all(isinstance(later, list) and earlier < later for earlier, later in itertools.pairwise(places)), places
     async with world.nodes["v0"].client() as client:

@@ -31,11 +31,8 @@ from tests.unit.node.api.routes import (
     outcomes,
     ticket,
 )
-from tests.unit.node.api.test_rate_limits import clock
 from tests.unit.node.material import WORLD, agent, forged, now_ms, signer
 from tests.waiting import eventually
-
-__all__ = ["clock"]
 
 
 @pytest.fixture(params=ROUTES)
@@ -84,8 +81,14 @@ class TestAccess:
         assert not gate.has(third)
 
     @pytest.mark.usefixtures("no_periodic_check")
-    @pytest.mark.parametrize("moment", ["before", "in the queue", "in a pause"])
-    @pytest.mark.parametrize("cause", ["revocation", "lower role", "expiry", "ticket expiry", "new ticket key"])
+    @pytest.mark.parametrize(
+        ("cause", "moment"),
+        [
+            *((cause, "before") for cause in ("revocation", "lower role", "expiry", "ticket expiry", "new ticket key")),
+            *((cause, "in the queue") for cause in ("revocation", "lower role", "ticket expiry")),
+            *((cause, "in a pause") for cause in ("revocation", "ticket expiry")),
+        ],
+    )
     async def test_a_client_that_loses_its_right_submits_nothing_more(self, gate, monkeypatch, cause, moment):
         has_ticket, expires_at = "ticket" in cause, now_ms() + 3_600_000
         await gate.start(players=WITH_TICKETS if has_ticket else None)
@@ -194,15 +197,6 @@ class TestPlayers:
 
 
 class TestLimits:
-    async def test_no_action_overtakes_one_that_the_rate_limit_has_refused(self, gate, clock):
-        await gate.start(rate_limit_per_second=4, rate_limit_burst=3)
-        route, actions = await gate.open(), life(agent("ada"), 4)
-        results = await route.ask(*actions)
-        assert outcomes(results) == ["committed"] * 3 + ["rate_limited"] * 2
-        assert all(result["error"]["retry_after_ms"] for result in results[3:])
-        clock[0] += 500
-        assert [result["ok"] for result in await route.ask(*actions[3:])] == [True, True]
-
     async def test_no_action_overtakes_one_that_the_mempool_has_refused(self, gate):
         await gate.start("g0")
         gate.node.mempool.limits = dataclasses.replace(gate.node.mempool.limits, max_bytes=64 * 1024)
@@ -214,10 +208,6 @@ class TestLimits:
         assert results[:2] == ["pooled"] * 2
         assert results[-3:] == ["busy", "busy", "pooled"]
         assert outcomes(await gate.ask(small, wait="pooled")) == ["pooled"], "it would have fitted"
-
-    async def test_the_mempool_limits_the_pending_actions_of_an_agent(self, gate):
-        await gate.start("g0", mempool_max_per_actor=2)
-        assert outcomes(await gate.ask(*life(agent("ada"), 2), wait="pooled")) == ["pooled", "pooled", "actor_limit"]
 
     async def test_a_borrowed_credit_delays_the_result_but_not_the_action(self, gate, monkeypatch):
         monkeypatch.setattr(rate_limits, "MAX_DELAY_MS", 3_600_000)

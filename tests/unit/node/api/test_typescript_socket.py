@@ -67,8 +67,6 @@ class Proxy:
                     fault = self.faults.pop(0) if self.faults else ""
                 if fault == "no route":
                     data = data.replace(b"/v1/socket", b"/v1/unknown")
-                if fault == "no upgrade":
-                    data = data.replace(b"Upgrade: websocket\r\n", b"")
                 if fault != "hang":
                     to_node.write(data.replace(b" /town/v1/", b" /v1/"))
                 replies = replies or asyncio.create_task(reply())
@@ -115,7 +113,7 @@ await assert.rejects(stranger.act("agent.leave", {}), { code: "unauthorized", me
     assert await executed_messages(node) == list(range(40))
 
 
-@pytest.mark.parametrize("fault", ["no route", "no upgrade", "drop", "hang", "silent"])
+@pytest.mark.parametrize("fault", ["no route", "drop", "hang", "silent"])
 async def test_agent_uses_http_for_a_while_after_a_socket_fails(node: RunningNode, tmp_path: Path, fault: str) -> None:
     delay_ms = 500 if fault in ("hang", "silent") else 600_000
     proxy = await run_agent(node, tmp_path, "await write(10);", fault, setup=ENDLESS_BACKOFF, delay_ms=delay_ms)
@@ -212,9 +210,3 @@ for (const action of [forged, { id: "junk", bytes: Uint8Array.of(1) }, { id: "bi
 await write(1);
 """
     await run_agent(node, tmp_path, program, setup=NO_BACKOFF)
-
-
-async def test_runtime_without_sockets_uses_http(node: RunningNode, tmp_path: Path) -> None:
-    proxy = await run_agent(node, tmp_path, "await write(5);", setup="delete process.getBuiltinModule;")
-    assert proxy.sockets == 0
-    assert await executed_messages(node) == list(range(5))

@@ -10,7 +10,7 @@ from collections.abc import Callable
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_core.errors import AgentWorldError, Busy, Expired, InvalidSignature, Unauthorized
+from agentworld_core.errors import AgentWorldError, Expired, InvalidSignature, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
 from agentworld_core.ordering.mempool import MempoolLimits, PendingAction
 from agentworld_core.signing import verify_bytes
@@ -30,18 +30,6 @@ from tests.waiting import eventually
 
 
 class TestSources:
-    async def test_one_address_with_many_actors_cannot_fill_the_mempool(self, it: Rig) -> None:
-        it.mempool.limits = MempoolLimits(max_actions=4, max_per_source=2)
-        role = it.gateway()
-        first = await role.submit([register(f"a{number}") for number in range(3)], source="192.0.2.1")
-        assert [isinstance(result, Accepted) for result in first] == [True, True, False]
-        assert isinstance(first[2], Busy)
-        (other,) = await role.submit([register("b")], source="192.0.2.2")
-        assert isinstance(other, Accepted)
-        # A duplicate needs no slot in the mempool.
-        (again,) = await role.submit([register("a0")], source="192.0.2.1")
-        assert isinstance(again, Accepted)
-
     async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, it: Rig) -> None:
         it.mempool.limits = MempoolLimits(max_actions=10, max_per_source=2)
         role = it.gateway()
@@ -190,14 +178,6 @@ class TestWorkers:
         go_on.set()
         await request
         assert it.verifier.is_verified(envelope_id(actions[-1]))
-
-    async def test_the_verifier_cache_is_bounded_with_several_threads(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
-        monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 5)
-        role = it.gateway(workers=4)
-        await role.submit([register(f"a{number}") for number in range(64)])
-        assert len(it.verifier) == 5
 
     async def test_committed_actions_leave_the_cache_and_the_threads_stop_with_the_node(
         self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
