@@ -15,7 +15,8 @@ import pytest
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import ActionEnvelope
 from agentworld_supervisor.world_dir import WorldDir
-from tests.integration.worlds import LocalWorld, agents, moves, registrations, verify, world
+from tests.effort import few_of
+from tests.integration.worlds import LocalWorld, agents, key, moves, registrations, verify, world
 from tests.waiting import until
 
 SEED = 20261122
@@ -124,6 +125,46 @@ async def check(local: LocalWorld, promised: dict[str, tuple[int, int]]) -> None
         assert roots[:shared] == ledgers[0][0][:shared], "all nodes agree"
         assert {action_id: places.get(action_id) for action_id in promised} == promised
         assert set(count.values()) <= {1}
+
+
+@pytest.mark.parametrize("moment", few_of(["an epoch is on its way", "the key is made", "the new key signs"], some=1))
+async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Path, moment: str) -> None:
+    signing: dict[str, Any] = {"rotation": {"overlap": "1s"}}
+    async with LocalWorld(tmp_path, world(1, **NO_GATEWAY), key(**signing)) as local:
+        before = await local.up()
+        second = local.data / "keys" / "aurora-0" / "g2.pem"
+
+        async def reached() -> bool:
+            if moment == "the key is made":
+                return second.exists()
+            state = await local.control().world()
+            if moment == "an epoch is on its way":
+                return state.pending_epoch > 0 or state.epoch > before.epoch
+            return [item.active_key_id for item in state.keys if item.name == "aurora-0"] != [
+                before.keys[0].active_key_id
+            ]
+
+        await local.apply(world(1, **NO_GATEWAY), key(generation=2, **signing), wait=False)
+        await until(reached, moment)
+        local.kill_supervisor()
+
+        await local.up(settled=False)
+        after = await local.when(
+            lambda state: (
+                [
+                    [(row["generation"], row["state"]) for row in item.generations]
+                    for item in state.keys
+                    if item.name == "aurora-0"
+                ]
+                == [[(1, "Retired"), (2, "Active")]]
+            ),
+            "the rotation is done",
+        )
+        assert after.epoch == before.epoch + 2, "no step was done twice"
+        actors = agents(1)
+        async with local.client() as client:
+            assert [item["status"] for item in await client.submit(registrations(actors), wait=True)] == ["committed"]
+            await verify(client.url, "--genesis-hash", before.genesis_hash)
 
 
 @pytest.mark.timeout(3600)
