@@ -56,7 +56,7 @@ async def test_rebuild_answers_probes_and_resumes_after_a_kill(tmp_path: Path) -
         await world.start()
         await world.commit("v0", registrations(3)[1])
         head = await world.same_head()
-        await node.stop()
+        assert await node.stop() == 0
         await asyncio.to_thread(pad_and_damage, Path(material.config("v0").data_folder, WORLD_DB))
 
         arguments = node.command()[3:]

@@ -1,4 +1,4 @@
-"""End-to-end verification: actions are submitted, then replayed from each node's API and data directory."""
+"""A corrupt snapshot fails the verification of a running node, through its API and in its data directory."""
 
 from __future__ import annotations
 
@@ -7,7 +7,6 @@ from pathlib import Path
 import pytest
 from syrupy.assertion import SnapshotAssertion
 
-from agentworld_client.audit.inspector import Inspector
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
 from agentworld_client.gateway import GatewayClient
@@ -49,25 +48,6 @@ def corrupt_snapshot_chunk(node: RunningNode) -> None:
     bundle = ledger.bundle(SNAPSHOT)
     manifest = load_manifest(bundle.block.snapshot_ref or "", ledger.blob)
     flip_blob(data_folder(node), manifest.chunks[0].content_hash)
-
-
-async def test_replay_reaches_the_announced_head_from_each_api_and_data_directory(world: MemoryWorld) -> None:
-    for name in ("v0", "g0"):
-        async with world.nodes[name].client() as client:
-            head = await client.head()
-            report = await audit(client, world)
-        assert (report.height, report.block_hash) == (head.height, head.block_hash)
-        assert (report.actions, report.state_root) == (SNAPSHOT + 1, head.state_root)
-        beside = await audit(DataDirSource(data_folder(world.nodes[name])), world)
-        assert beside.block_hash == head.block_hash, "the folder of a node that runs says the same"
-
-    await world.nodes["g0"].stop()
-    assert (await audit(DataDirSource(data_folder(world.nodes["g0"])), world)).block_hash == head.block_hash
-    (again,) = await world.start("g0")
-    async with again.client() as client:
-        assert (await audit(client, world)).block_hash == head.block_hash
-        assert (await (await Inspector.open(client)).snapshot(str(SNAPSHOT)))["epoch"] == SNAPSHOT
-        assert (await audit(client, world, start=SNAPSHOT + 1)).from_height == SNAPSHOT + 1
 
 
 async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(

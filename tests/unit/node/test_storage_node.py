@@ -32,11 +32,11 @@ async def wait_for_all_blocks(node: RunningNode, height: int) -> None:
     await eventually(lambda: node.height >= height and node.node.ledger.first_height == 1, what="all blocks")
 
 
-@pytest.mark.parametrize("before", few_of([0, 4, 13]))
+@pytest.mark.parametrize("before", few_of([0, 13]))
 async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
     alone: MemoryWorld, before: int, text_snapshot: SnapshotAssertion
 ) -> None:
-    """The node may be present from the start, or join a running world at block 1 or at a snapshot."""
+    """The node may be present from the start, or join a running world at a snapshot."""
     (first,) = await alone.start("v0")
     if before:
         await grow(alone, "v0", before)

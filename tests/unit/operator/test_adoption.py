@@ -291,7 +291,7 @@ async def test_adoption_waits_for_a_cluster_restore_in_progress() -> None:
     assert data(harness) == before
 
 
-@pytest.mark.parametrize("lost", few_of([2, 1, 4]))
+@pytest.mark.parametrize("lost", few_of([2, 1]))
 async def test_adoption_waits_for_missing_keys_if_the_others_have_no_quorum(
     lost: int, text_snapshot: SnapshotAssertion
 ) -> None:

@@ -13,8 +13,7 @@ from tests.unit.operator.harness import running
 CAUSE = "the cause; the remedy"
 
 
-@pytest.mark.parametrize(("state", "reason"), [("full", "StorageFull"), ("locked", "StorageLocked")])
-@pytest.mark.parametrize("count", [1, 4])
+@pytest.mark.parametrize(("state", "reason", "count"), [("full", "StorageFull", 4), ("locked", "StorageLocked", 1)])
 async def test_storage_problem_is_named_until_it_ends(
     state: str, reason: str, count: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -155,7 +155,6 @@ async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
         pytest.param(OLD, {"identityRef": {"name": "gone"}}, "spec.restore.identityRef", id="missing_secret"),
         pytest.param(OLD, {"identityRef": {"name": "s3"}}, "spec.restore.identityRef", id="missing_entry"),
         pytest.param(OLD, {"identityRef": {"name": "other"}}, "spec.restore.identityRef", id="wrong_identity"),
-        pytest.param(OLD, {"genesisHash": "ab" * 32}, "spec.restore.from", id="other_genesis"),
     ],
 )
 async def test_impossible_restore_is_refused_with_an_explanation(

@@ -199,6 +199,7 @@ class TestDiff:
         found = document(invoke("diff", 3, 8, "--source", data, "-o", "json"))
         assert (found["from_height"], found["to_root"]) == (3, chain.state.state_root)
         assert {item["group"] for item in found["keys"]} == {"agent", "object", "meta", "near", "nonce"}
+        assert {item["key"]: item["after"] for item in found["keys"]}["agent/bob"]["position"] == [5, 5]
 
     def test_invalid_heights_and_wrong_genesis_have_distinct_exit_codes(self, data: Path) -> None:
         assert invoke("diff", 1, 99, "--source", data).exit_code == NO_ANSWER
@@ -214,12 +215,14 @@ class TestArchives:
         archive, trust = tmp_path / "world.tar", ("--genesis-hash", genesis_hash(chain.genesis))
         report = document(invoke("export", archive, "--source", data, *trust, "-o", "json"))
         assert (report["height"], report["snapshot_height"]) == (8, 6)
+        assert (report["genesis_hash"], report["state_root"]) == (genesis_hash(chain.genesis), chain.state.state_root)
         for words in ((), ("--no-replay",)):
             assert document(invoke("verify", archive, *words, *trust, "-o", "json"))["height"] == 8
         assert document(invoke("inspect", "agent", "bob", "--source", archive, "-o", "json"))["height"] == 8
         assert "object/lamp" in invoke("diff", 3, 8, "--source", archive).stdout
         folder = tmp_path / "data"
-        assert document(invoke("import", archive, "--node-data", folder, *trust, "-o", "json"))["replayed"] is True
+        imported = document(invoke("import", archive, "--node-data", folder, *trust, "-o", "json"))
+        assert (imported["replayed"], imported["state_root"]) == (True, chain.state.state_root)
         assert document(invoke("verify", folder, "--replay", "-o", "json"))["state_root"] == chain.state.state_root
         result = invoke("export", tmp_path / "five.tar", "--to", 5, "--source", folder)
         assert (result.exit_code, "archive hash" in result.stdout) == (0, True)
