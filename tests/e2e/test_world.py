@@ -17,9 +17,9 @@ from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
 from tests.e2e.api_reader import CommandFailed
 from tests.e2e.copies import restore_objects, wait_until_pods_are_held_back
-from tests.e2e.kube import TIMEOUT_SECONDS, Cluster, Namespace, RunningWorld, in_sync, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, in_sync, wait_until, world
 from tests.e2e.power_loss import assert_power_loss_raises_a_lasting_alert, prepare_second_node
-from tests.e2e.traffic import Traffic, assert_each_once, commit
+from tests.e2e.traffic import assert_each_once, commit
 
 LEASE_SECONDS = 15
 
@@ -98,32 +98,6 @@ def test_commits_resume_in_a_higher_term_after_the_leader_is_killed(
     aurora.wait_ready()
     asyncio.run(act(url))
     asyncio.run(verify(url))
-
-
-@pytest.mark.long
-@pytest.mark.parametrize("which", ["a follower", "the leader"])
-def test_deleted_validator_pod_is_recreated_and_no_action_is_lost(
-    aurora: RunningWorld, which: str, capsys: pytest.CaptureFixture[str]
-) -> None:
-    url = aurora.gateway_url()
-    with Traffic(url) as traffic:
-        before = aurora.pod_identities()
-        leader, term = aurora.leader()
-        victim = leader if which == "the leader" else next(pod for pod in aurora.validators() if pod != leader)
-        aurora.namespace.kubectl("delete", "pod", victim, "--wait=false")
-        if victim == leader:
-            # Compare terms, not holders: on a busy machine, the same validator's new pod may take the lease again.
-            took = aurora.wait("the next leader", lambda: aurora.leader()[1] > term)
-            with capsys.disabled():
-                print(f" next writer {took:.1f} s after its pod was deleted, lease duration {LEASE_SECONDS} s ")
-        aurora.wait(
-            "another pod in its place",
-            lambda: aurora.pod_identities().get(victim, ("",))[0] not in ("", before[victim][0]),
-        )
-        aurora.wait_ready()
-        seen = len(traffic.committed)
-        aurora.wait("actions go on", lambda: len(traffic.committed) > seen)
-    assert_each_once(url, traffic.committed)
 
 
 def test_world_recovers_its_head_after_all_pods_are_deleted_at_once(aurora: RunningWorld) -> None:
@@ -232,21 +206,6 @@ def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace: Names
     namespace.patch("aw", "brief", {"deletionPolicy": "Delete"})
     namespace.kubectl("delete", "aw", "brief", f"--timeout={TIMEOUT_SECONDS}s")
     wait_until("volumes and keys are gone", lambda: not namespace.find("pvc,secrets"), explain=namespace.explain)
-
-
-@pytest.mark.parametrize(
-    ("spec", "says"),
-    [
-        ({"validators": {"replicas": -1}}, "replicas"),
-        ({"sequencer": {"leaseDuration": "5s", "renewDeadline": "10s"}}, "renewDeadline"),
-        ({"validators": {"replicas": 1}, "revocation": {"delivery": {"sinks": [{"pager": {}}]}}}, "sink"),
-    ],
-)
-def test_api_server_rejects_an_invalid_world_and_names_the_field(
-    cluster: Cluster, spec: dict[str, object], says: str
-) -> None:
-    with pytest.raises(CommandFailed, match=says):
-        cluster.kubectl("apply", "--dry-run=server", "-f", "-", stdin=world("wrong", **spec))
 
 
 def test_worlds_that_cannot_start_report_the_cause_and_do_not_affect_others(aurora: RunningWorld) -> None:

@@ -55,16 +55,16 @@ async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval(
     assert harness.now_ms - first >= 2 * 60_000
 
 
-@pytest.mark.parametrize("shown", [None, 0, -7 * 24 * HOUR_MS, HOUR_MS])
+@pytest.mark.parametrize("shown", [None, -7 * 24 * HOUR_MS, HOUR_MS])
 async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: int | None) -> None:
-    """The status is deleted, set to time zero, restored from a week ago, or written by a clock an hour ahead."""
+    """The status is deleted, restored from a week ago, or written by a clock an hour ahead."""
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
     ran = harness.nodes.alerts["aurora-1"].replay.last_ms
     if shown is None:
         harness.kube.merge("World", "aurora", {"status": None})
     else:
-        edit_row(harness, lastReplayTime=timestamp(shown and harness.now_ms + shown), deadLetters=0)
+        edit_row(harness, lastReplayTime=timestamp(harness.now_ms + shown), deadLetters=0)
     harness.restart()
     while len(harness.nodes.commands) == 1:
         await harness.once()

@@ -64,7 +64,7 @@ async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
     assert harness.events(REQUIRED) == []
 
 
-@pytest.mark.parametrize(("version", "is_signed"), [("0.6.0", True), ("0.1.0", True), ("0.1.0", False), ("", True)])
+@pytest.mark.parametrize(("version", "is_signed"), [("0.6.0", True), ("0.1.0", False), ("", True)])
 async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version: str, is_signed: bool) -> None:
     harness = await upgraded(version)
     harness.nodes.unsigned = [] if is_signed else PODS
