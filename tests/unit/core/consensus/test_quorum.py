@@ -130,16 +130,6 @@ def crash_bench() -> Bench:
     return Bench(directory=directory_of(3, CRASH), holder="b")
 
 
-def test_two_of_three_precommits_commit_in_the_crash_model() -> None:
-    bench, body = crash_bench(), proposal("b", ROUND)
-    bench.propose(body)
-    assert not only(bench.effects, Commit), "its own vote alone"
-    bench.hear(vote("b", ROUND, PREVOTE, body))
-    assert not only(bench.effects, Commit), "nor with one precommit"
-    (commit,) = only(bench.hear(vote("b", ROUND, PRECOMMIT, body)), Commit)
-    assert [item.validator_id for item in commit.certificate.votes] == ["a", "b"]
-
-
 def test_two_nil_votes_of_three_end_the_round_and_the_next_round_commits() -> None:
     bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)

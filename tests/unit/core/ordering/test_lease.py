@@ -69,6 +69,7 @@ def test_second_candidate_acquires_after_expiry_with_a_higher_term() -> None:
     assert a.view(150) == (1, None)
     assert poll(b, store, 179) == 180
     assert b.view(179) == (1, "a")
+    assert b.view(180) == (1, None)
     assert poll(b, store, 180) == "acquire"
     assert b.view(180) == (2, "b")
     assert a.decide(181, wanted=False) == LeaseWrite(holder=None, term=1, duration_ms=50, expected_version="v2")
@@ -91,7 +92,8 @@ def test_holder_renews_at_most_once_per_retry_period() -> None:
     poll(a, store, 100)
     assert poll(a, store, 109) == 110
     assert poll(a, store, 110) == "renew"
-    assert store.record.term == 1
+    assert poll(a, store, 190) == "renew", "nobody has taken the expired lease"
+    assert (store.record.term, a.is_held(190)) == (1, True)
 
 
 def test_a_restarted_holder_keeps_its_lease_and_term() -> None:
