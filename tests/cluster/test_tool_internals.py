@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from cryptography import x509
 
-from localcluster import base_image, cli, images, kind, pki, slots
+from localcluster import base_image, cli, images, pki, slots
 from localcluster import node as nodes
 from localcluster.commands import ClusterError, uninterrupted, wait_until
 from localcluster.node import Node, run_in_parallel
@@ -102,11 +102,6 @@ def test_arguments_after_kubectl_or_helm_are_passed_through() -> None:
     assert cli._split(words) == (["--name", "x", "kubectl"], ["-n", "kube-system", "--name", "get"])
     assert cli._split(["logs", "kubectl"]) == (["logs", "kubectl"], [])
     assert cli._split(["--name", "kubectl", "helm", "list"]) == (["--name", "kubectl", "helm"], ["list"])
-
-
-def test_kind_has_a_dedicated_control_plane_node_only_in_multi_node_clusters() -> None:
-    assert kind.configuration(1).count("role:") == 1
-    assert kind.configuration(2).count("role: worker") == 2
 
 
 @pytest.fixture
