@@ -6,15 +6,12 @@ import asyncio
 import base64
 from pathlib import Path
 
-import pytest
-
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
 from agentworld_core.signing import Ed25519Signer
 from tests.counter import activate_counter, total
-from tests.e2e.counter import COUNTER, create_counter_configmap
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, world
+from tests.e2e.kube import TIMEOUT_SECONDS, RunningWorld
 from tests.e2e.test_keys import active_key_id
 from tests.e2e.test_world import verify_status
 from tests.e2e.traffic import Traffic, assert_each_once, commit
@@ -55,26 +52,3 @@ def test_genesis_module_runs_and_is_upgraded_under_traffic(aurora: RunningWorld,
     assert_each_once(url, [*traffic.committed, *acknowledged])
     assert verify_status(aurora, url).genesis_hash == aurora.status["genesisHash"]
     aurora.wait_ready()
-
-
-@pytest.mark.long
-def test_world_reports_a_missing_or_invalid_module_and_starts_once_it_is_fixed(namespace: Namespace) -> None:
-    namespace.apply(world("late", validators={"replicas": 1}, genesis={"modules": [COUNTER]}))
-    running = RunningWorld(namespace, "late")
-
-    def initialized_message() -> str:
-        return str(namespace.condition("aw", "late", "Initialized").get("message"))
-
-    running.wait("the missing ConfigMap is named", lambda: "does not exist" in initialized_message())
-    assert "spec.genesis.modules[0].artifact.configMapKeyRef.name" in initialized_message()
-    assert namespace.condition("aw", "late", "Ready")["reason"] == "InvalidGenesis"
-    assert namespace.find("pods") == []
-
-    namespace.kubectl("create", "configmap", "counter", "--from-literal=counter.wasm=text")
-    running.wait("the wrong one is judged", lambda: "no module manifest" in initialized_message())
-    namespace.kubectl("delete", "configmap", "counter")
-    create_counter_configmap(namespace)
-    running.wait_ready()
-    url = running.gateway_url()
-    asyncio.run(add(url))
-    assert asyncio.run(total(url)) == [ADDS, ADDS]

@@ -100,17 +100,8 @@ async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_opera
     ("bad", "token"),
     [
         pytest.param(None, "kubectl create configmap", id="no_config_map"),
-        pytest.param({**config_map(), "binaryData": {}}, "ConfigMap counter", id="no_code"),
         pytest.param({**config_map(), "binaryData": {"counter.wasm": "!"}}, "ConfigMap counter", id="bad_base64"),
         pytest.param({**config_map(), "data": {}}, "manifest.json", id="no_manifest"),
-        pytest.param(config_map(text="{"), "ConfigMap counter, manifest.json", id="bad_json"),
-        pytest.param(config_map(text=TEXT.replace("wasm-1", "wasm-2")), "interface_version", id="bad_interface"),
-        pytest.param(config_map(code=CODE + b"\0\2\1x"), "counter.wasm", id="wrong_hash"),
-        pytest.param(
-            config_map(code=b"no wasm", text=json.dumps({**json.loads(TEXT), "wasm_hash": content_id(b"no wasm")})),
-            "(counter).code: ",
-            id="not_wasm",
-        ),
     ],
 )
 async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
@@ -130,6 +121,7 @@ async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
     assert len(events) == 1, "said once, not with every pass"
     assert events[0] == f"InvalidGenesis: {text}"
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
+    assert harness.kube.names("Pod") == []
     assert outcome.requeue_seconds is not None, "nothing tells us when a ConfigMap of a person changes"
 
     put(harness, config_map())

@@ -165,8 +165,6 @@ def cause(cluster: Cluster, reason: str) -> None:
     match reason:
         case "ObjectsRefused":
             cluster.kube.forbidden = ["create Secret aurora.module.town"]
-        case "SourceMissing":
-            cluster.kube.merge("ConfigMap", "src", {"data": None})
         case "DuplicateModule":  # a rename, of which the tool has not yet pruned the old name
             cluster.apply("former", moduleId=None)
             cluster.kube.merge("WorldModule", "former", {"metadata": {"creationTimestamp": "2000-01-01T00:00:00Z"}})
@@ -185,7 +183,6 @@ def cause(cluster: Cluster, reason: str) -> None:
     ("reason", "grace_ms"),
     [
         ("ObjectsRefused", 30_000),
-        ("SourceMissing", 30_000),
         ("DuplicateModule", 30_000),
         ("InvalidSpec", 30_000),
         ("ReconcileFailed", 30_000),

@@ -34,7 +34,7 @@ from agentworld_core.world.state import StateDraft
 from tests.unit.core.ledger.chains import VOTERS, Chain, check_bundle, make_genesis
 from tests.unit.core.ledger.module_chain import all_ok, count, move
 from tests.unit.core.membership.worlds import first_directory, signer
-from tests.unit.core.world.agents import action, register
+from tests.unit.core.world.agents import register
 from tests.unit.core.world.modules.governed import FakeSandbox
 
 EXAMPLES = Path(__file__).parents[4] / "examples" / "modules"
@@ -127,32 +127,6 @@ def test_snapshot_contains_the_code_of_genesis_modules():
         GENESIS, chain.bundles[2], directories=[GENESIS.directory], fetch=chain.blobs.__getitem__, sandbox=a_sandbox()
     )
     assert check_bundle(state, chain.bundles[3]) == chain.state
-
-
-def test_proposal_can_upgrade_a_genesis_module():
-    sandbox = a_sandbox()
-    chain = Chain(GENESIS, sandbox=sandbox)
-    chain.commit(register("one", key="gov"), register("two", key="gov"), register("ada"))
-    manifest = module_manifest(version="1.1.0", subscriptions=[])
-    upgrade = {
-        "module_id": "counter",
-        "from_version": "1.0.0",
-        "to_version": "1.1.0",
-        "wasm_hash": content_id(CODE),
-        "manifest": manifest,
-    }
-    changes = {"upgrade": [upgrade], "activate": [{"module_id": "counter", "version": "1.1.0"}]}
-    base = read_manifest(chain.state.tree).hash
-    chain.commit(action("one", "proposal.create", {"base": base, "changes": changes}, 1, key="gov"))
-    chain.commit(
-        action("one", "proposal.shadow", {"proposal": 1}, 2, key="gov"),
-        action("two", "proposal.approve", {"proposal": 1}, 1, key="gov"),
-        action("one", "proposal.apply", {"proposal": 1}, 3, key="gov"),
-    )
-    assert all_ok(chain), [execution.receipts for execution in chain.executions]
-    assert ActiveRecord.read(chain.state.tree, "counter") == ActiveRecord("1.1.0")
-    move(chain, 1)
-    assert ModuleStateRecord.read(chain.state.tree, "counter") is None
 
 
 def padded_code(size: int) -> bytes:

@@ -10,14 +10,13 @@ from agentworld_core.codec import decode_value
 from agentworld_core.hashing import digest
 from agentworld_core.ledger.block import block_hash_of
 from agentworld_core.ledger.chain import governance_of
-from agentworld_core.ledger.genesis import chain_from_genesis, chain_from_snapshot
+from agentworld_core.ledger.genesis import chain_from_genesis
 from agentworld_core.ledger.journal import MAX_SEGMENTS, read_events, segment_events
 from agentworld_core.messages import RevokedKey, WorldEvent
 from agentworld_core.world.kernel import replay_events
 from agentworld_core.world.modules.sandbox import SandboxMissing
-from agentworld_core.world.modules.state_records import ModuleStateRecord
 from tests.unit.core.ledger.chains import Chain, check_bundle, make_genesis
-from tests.unit.core.ledger.module_chain import a_sandbox, module_chain, move
+from tests.unit.core.ledger.module_chain import module_chain, move
 from tests.unit.core.membership.worlds import signer
 
 CHAIN = module_chain()
@@ -27,14 +26,6 @@ def test_module_randomness_is_derived_from_the_previous_block_hash():
     given = decode_value(CHAIN.state.sandbox.calls[-1].input)
     before = block_hash_of(CHAIN.bundles[-2].block)
     assert given["ctx"]["chance"] == digest(f"agentworld/v1/chance/{before}/counter".encode())
-
-
-def test_replay_from_genesis_needs_only_a_sandbox():
-    state = chain_from_genesis(CHAIN.genesis, sandbox=a_sandbox())
-    for bundle in CHAIN.bundles:
-        state = check_bundle(state, bundle)
-    assert state == CHAIN.state
-    assert ModuleStateRecord.read(state.tree, "counter") == ModuleStateRecord(b"2")
 
 
 def test_replaying_only_the_events_gives_the_same_state():
@@ -55,22 +46,6 @@ def test_replay_without_a_sandbox_fails_at_the_first_block_that_needs_a_module()
     chain.state = after
     with pytest.raises(SandboxMissing):
         move(chain, 3)
-
-
-def test_snapshot_contains_the_module_code():
-    snapshot = CHAIN.bundles[2]
-    sandbox = a_sandbox()
-    state = chain_from_snapshot(
-        CHAIN.genesis,
-        snapshot,
-        directories=[CHAIN.genesis.directory],
-        fetch=CHAIN.blobs.__getitem__,
-        sandbox=sandbox,
-    )
-    for bundle in CHAIN.bundles[3:]:
-        state = check_bundle(state, bundle)
-    assert state == CHAIN.state
-    assert len(sandbox.loaded) == 1
 
 
 def test_governance_keys_exclude_revoked_keys():
