@@ -117,6 +117,7 @@ def test_call_uses_its_parameters_in_the_sandbox_comparison(layout):
         ("TWICE", 1),
     ],
 )
+@SCRIPT_OR_PACKAGE
 def test_unknown_parameters_and_invalid_values_are_rejected(shop, name, value, text_snapshot):
     with pytest.raises(InvalidField, match=name) as error:
         World([shop], **{name: value})
@@ -132,6 +133,7 @@ def test_unknown_parameters_and_invalid_values_are_rejected(shop, name, value, t
         (b"def f():\n    FEE = 1\n", "^FEE: .* FEE = "),
     ],
 )
+@SCRIPT_OR_PACKAGE
 def test_script_is_rejected_if_the_override_would_not_take_effect(layout, source, says):
     with pytest.raises(InvalidField, match=says):
         layout.with_parameters(source, {"FEE": 2})
@@ -157,6 +159,7 @@ def test_a_world_without_scripts_has_no_parameters(text_snapshot):
         ("GUEST", Typed("ada"), "ada"),
     ],
 )
+@SCRIPT_OR_PACKAGE
 def test_parameter_values_are_converted_and_escaped_correctly(layout, name, given, value):
     source = b"\xef\xbb\xbf" + RULES.partition("@on")[0].replace("\n", "\r\n").encode()
     names = {}

@@ -51,6 +51,7 @@ def set_value(layout, declaration, text):
         (" = 'a'", "[true]", "[true]"),
     ],
 )
+@pytest.mark.parametrize("layout", ["package"], indirect=True)
 def test_value_is_parsed_according_to_the_parameter_type(layout, declaration, text, value):
     assert repr(set_value(layout, declaration, text)) == repr(value)
 

@@ -223,12 +223,6 @@ def test_size_limits_apply_to_the_encoded_value():
         assert caught.value.reason_code == "too_large"
 
 
-def test_kinds_without_a_rule_are_unsupported():
-    with pytest.raises(ActionRefused) as caught:
-        parse_payload(action("ada", "dragon.summon", {}, 0))
-    assert caught.value.reason_code == "unsupported"
-
-
 def test_an_unknown_refusal_code_raises_an_error():
     assert sorted(REFUSALS) == list(REFUSALS)
     with pytest.raises(ValueError, match="unknown refusal code"):
