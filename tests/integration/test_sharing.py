@@ -103,10 +103,11 @@ async def check_guest_limits(links: dict[str, str], owner_token: str) -> None:
             assert (await answer(f"{control}/v1/time", "POST", json={}, headers={"Origin": str(door)}))[0] == 403
 
 
+@pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "None"}}], ids=["default", "no tokens"])
 async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, gateway: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with LocalWorld(tmp_path, world(1)) as local:
+    async with LocalWorld(tmp_path, world(1, gateway=gateway)) as local:
         state = await local.up()
         assert not state.shared
         assert not list(local.data.glob("share.*"))

@@ -10,6 +10,7 @@ from agentworld_client.gateway import GatewayClient
 from agentworld_core.messages import BlockBundle
 from agentworld_core.planning.node_config import LeaseConfig
 from tests.integration.node.cluster_of_nodes import PATIENCE, Cluster, as_json, cluster, run_cli
+from tests.integration.worlds import run_json
 from tests.unit.node.material import Material, member, next_epoch, registrations, revocation, signer
 from tests.waiting import until
 
@@ -141,3 +142,34 @@ async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(
         await world.ready("v3")
         await world.same_head()
         assert full.runs
+
+
+async def test_node_starts_from_an_imported_archive_and_catches_up_with_a_restarted_validator(tmp_path: Path) -> None:
+    async with cluster(Material(tmp_path, validators=("v0",), others=("g0",))) as world:
+        await world.start("v0")
+        agents, actions = registrations(8)
+        await world.commit("v0", actions)
+        for number in range(6):
+            await world.commit("v0", [agents[0].act("agent.move", {"to": [number, 1]})])
+        archive, data = tmp_path / "world.tar", Path(world.material.config("g0").data_folder)
+        exported = await run_json("export", str(archive), "--gateway", world["v0"].url)
+        await world["v0"].kill()
+        await world.start("v0")
+        await world.commit("v0", [agents[1].act("agent.move", {"to": [9, 9]})])
+
+        trust = ("--genesis-hash", exported["genesis_hash"])
+        for words in (
+            ("verify", str(archive), "--replay", *trust),
+            ("import", str(archive), "--node-data", str(data), *trust),
+        ):
+            assert (await run_json(*words))["state_root"] == exported["state_root"]
+        assert (await run_json("verify", str(data)))["height"] == exported["height"]
+        await world.start("g0")
+        head = await world.same_head()
+        assert head["height"] > exported["height"]
+        diff = await run_json("diff", str(exported["height"]), str(head["height"]), "--gateway", world["g0"].url)
+        changed = {item["key"]: item["after"] for item in diff["keys"] if item["group"] == "agent"}
+        moved = f"agent/{agents[1].actor_id}"
+        assert (list(changed), changed[moved]["position"]) == ([moved], [9, 9])
+        await check_history(world, *world.nodes)
+        assert await world["v0"].stop() == 0

@@ -70,6 +70,16 @@ def test_a_goal_may_accept_a_cpu_bound_run(tmp_path: Path, ratio: int, cpu_perce
     assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] == ("meets" in verdict)
 
 
+def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) -> None:
+    row = Result(
+        id="town", case="rate", ours=5, theirs=10, unit="Hz", peer="peer", ratios=[0.4, 0.5, 0.6], goal=1, headline=True
+    )
+    assert "; 3 pairs range from 0.40 to 0.60 |" in table_after(root, row, "machine A")
+    assert read_generated(root / README).splitlines()[4:] == [
+        "| `town` | rate | **5 Hz** | 0.50 times the rate of peer (10 Hz) |"
+    ]
+
+
 def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
     table_after(root, Result(id="memory", case="memory after an hour", ours=300, unit="MiB"), "machine A")
     table_after(root, TOWN, "machine A")
@@ -93,6 +103,13 @@ def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: 
     )
     assert read_generated(root / README) == town_table
     assert first not in table_after(root, TOWN, second)
+
+
+@pytest.mark.parametrize("python", ["3.11.7", "3.11.0rc1"])
+def test_patch_releases_of_python_share_a_table(root: Path, python: str) -> None:
+    table_after(root, TOWN, "a laptop, Python 3.11.2")
+    table = table_after(root, MEMORY, f"a laptop, Python {python}")
+    assert table == f"Measured on a laptop, Python 3.11.\n\n{HEADER}\n{format_row(TOWN)}\n{format_row(MEMORY)}"
 
 
 def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:

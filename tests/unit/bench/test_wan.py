@@ -1,4 +1,4 @@
-"""The names of the cases of the subject ``wan``, and the results of cases that do not finish."""
+"""The choice of cases for the subject ``wan``, and the results of cases that do not finish."""
 
 from __future__ import annotations
 
@@ -8,7 +8,19 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.bench.selection import select_cases
 from tests.bench.wan import CASES, STAGES, collect_results
+
+
+def test_cases_are_selected_by_the_beginnings_of_their_names(monkeypatch: pytest.MonkeyPatch) -> None:
+    def select(text: str) -> list[str]:
+        monkeypatch.setenv("WAN_CASES", text)
+        return select_cases("WAN_CASES", CASES)
+
+    assert select("commit-lease, burst-slow") == ["burst-slow-lease", "burst-slow-turns", "commit-lease"]
+    assert select("") == list(CASES)
+    with pytest.raises(ValueError, match="unknown case slow; choose from catchup-slow-lease"):
+        select("burst,slow")
 
 
 def test_each_case_has_its_own_name_and_its_own_scenario_in_the_table() -> None:

@@ -44,6 +44,7 @@ from agentworld_core.world.modules.governance import MAX_OPEN_PROPOSALS
 from agentworld_core.world.modules.state_records import ProposalCount
 from agentworld_core.world.state import MAX_PROTOCOL_VERSION
 from agentworld_node.api.guard import Guard
+from agentworld_supervisor.module_build import build_source
 from agentworld_supervisor.module_files import ModuleFile
 from agentworld_supervisor.share_proxy import LINK_ROLES, ShareProxy
 from tests.counter import CODE, MANIFEST
@@ -182,6 +183,15 @@ async def test_edit_revert_deletion_and_recreation_keep_the_state(world: World, 
     assert (await plane.reaches("Inactive", None)).version == ""
     assert (await ControlPlane(world).reaches("Active", SECOND)).version == "1.0.1"
     assert await world.client.module_state("counter") == state
+
+
+async def test_a_parameter_changes_python_rules(world: World, plane: ControlPlane) -> None:
+    rules = b"from agentworld import on\nfrom rates import BASE\nTAX = 1\n@on('town.pay')\ndef pay(state, action):\n"
+    files = {"town.py": rules + b"    state['paid'] = state.get('paid', 0) + BASE + TAX\n", "rates.py": b"BASE = 100\n"}
+    for parameters in ({}, {"TAX": 20}):
+        await plane.reaches("Active", build_source(files, "town.py", parameters))
+        await world.act("ada", "town.pay")
+    assert await world.client.module_state("town") == {"paid": 221}
 
 
 @pytest.mark.parametrize("names", [("gov",), ("gov", "b")])
@@ -327,12 +337,19 @@ async def test_the_limit_of_open_proposals_is_reported(world: World, plane: Cont
     await plane.reaches("Active", FIRST)
 
 
+async def test_a_rejection_by_a_person_holds_until_the_next_revision(world: World, plane: ControlPlane) -> None:
+    await plane.step(FIRST, manual=True)
+    await (await world.person()).reject(1, "not on Friday")
+    assert (await plane.reaches("ProposalRejected", FIRST)).detail == "not on Friday"
+    await plane.reaches("Active", FIRST, revision="again")
+
+
 async def test_only_a_new_reapply_value_overrides_a_rejection(world: World, plane: ControlPlane) -> None:
     source_hash = content_id(b"source")
     await plane.reaches("ApprovalPending", FIRST, manual=True, revision=f"{source_hash}12")
     await (await world.person()).reject(1, "not on Friday")
     for value in ("12", "", "12"):
-        assert (await plane.reaches("ProposalRejected", FIRST, revision=source_hash + value)).detail == "not on Friday"
+        await plane.reaches("ProposalRejected", FIRST, revision=source_hash + value)
     await plane.reaches("Active", FIRST, revision=f"{source_hash}1")
 
 

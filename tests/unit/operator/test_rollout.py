@@ -96,6 +96,26 @@ async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last() -
     assert progress(harness) == ("False", "AsExpected")
 
 
+EDITS: dict[str, dict[str, Any]] = {
+    "resources": {"validators": {"template": {"resources": {"requests": {"cpu": "1"}}}}},
+    "scheduling": {"validators": {"template": {"nodeSelector": {"disk": "fast"}}}},
+    "port": {"network": {"port": 5001}},
+    "mempool": {"mempool": {"maxActions": 5000}},
+    "storage": {"storage": {"retainSnapshots": 3}},
+    "rate limit": {"gateway": {"rateLimit": {"requestsPerSecond": 5}}},
+    "lease": {"sequencer": {"leaseDuration": "20s"}},
+}
+
+
+@pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
+async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -> None:
+    harness = await running(1)
+    harness.apply("World", "aurora", **edit)
+    watch = await RolloutRecorder(harness).settle()
+    assert watch.replaced == ["aurora-0"]
+    assert progress(harness) == ("False", "AsExpected")
+
+
 async def test_user_provided_identity_replaces_only_that_validator() -> None:
     harness = await running(4)
     mine = Ed25519Signer(b"i" * 32)
@@ -161,11 +181,12 @@ async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused:
     assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-2"], 3)
 
 
-async def test_world_without_fault_tolerance_is_still_rolled_out() -> None:
-    harness = await running(3)
+@pytest.mark.parametrize("replicas", [1, 2, 3])
+async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) -> None:
+    harness = await running(replicas)
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
-    assert (watch.replaced, watch.fewest) == (["aurora-1", "aurora-2", "aurora-0"], 2)
+    assert (watch.replaced, watch.fewest) == ([*NAMES[1:replicas], "aurora-0"], replicas - 1)
 
 
 @pytest.mark.parametrize("seed", range(4))
@@ -372,23 +393,27 @@ def cordon(harness: Harness, *names: str) -> None:
         harness.nodes.lost_machines[uid] = timestamp(harness.now_ms)
 
 
-async def test_validator_on_a_cordoned_machine_is_not_replaced(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running(4)
+@pytest.mark.parametrize("replicas", [1, 4])
+async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, text_snapshot: SnapshotAssertion) -> None:
+    harness = await running(replicas)
     cordon(harness, "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     watch = await RolloutRecorder(harness).settle()
-    assert (watch.replaced, "aurora-0" in harness.kube.names("Pod")) == (NAMES[1:], True)
+    assert (watch.replaced, "aurora-0" in harness.kube.names("Pod")) == (NAMES[1:replicas], True)
     assert progress(harness) == ("True", "Rolling")
     said = harness.message("World", "aurora", "Progressing")
     assert mentioning(said, "aurora-0", "didn't match PersistentVolume's node affinity") == text_snapshot
     harness.nodes.lost_machines.clear()
     await watch.settle()
-    assert (watch.replaced, progress(harness)[1]) == ([*NAMES[1:], "aurora-0"], "AsExpected")
+    assert (watch.replaced, progress(harness)[1]) == ([*NAMES[1:replicas], "aurora-0"], "AsExpected")
     assert not [name for name in harness.kube.names("Pod") if name.endswith("canary")]
 
 
-async def test_bad_image_replaces_no_validator_even_without_a_gateway(text_snapshot: SnapshotAssertion) -> None:
-    harness = await running(4, gateway={"replicas": 0})
+@pytest.mark.parametrize("replicas", [1, 4])
+async def test_bad_image_replaces_no_validator_even_without_a_gateway(
+    replicas: int, text_snapshot: SnapshotAssertion
+) -> None:
+    harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
@@ -397,7 +422,7 @@ async def test_bad_image_replaces_no_validator_even_without_a_gateway(text_snaps
     # Correct the image together with another edit.
     harness.apply("World", "aurora", image={"tag": "3"}, mempool={"maxActions": 5000})
     await watch.settle()
-    assert (sorted(watch.replaced), progress(harness)[1]) == (NAMES, "AsExpected")
+    assert (sorted(watch.replaced), progress(harness)[1]) == (NAMES[:replicas], "AsExpected")
 
 
 @pytest.mark.parametrize("replicas", [1, 4])

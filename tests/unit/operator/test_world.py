@@ -252,6 +252,16 @@ async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
         assert now["annotations"] != before["annotations"], "or the kubelet takes a minute to mount the file again"
 
 
+async def test_hibernation_stops_pods_and_keeps_data() -> None:
+    harness = await running(2)
+    await harness.edit(hibernated=True)
+    assert harness.kube.names("Pod") == []
+    assert harness.world["phase"] == "Hibernated"
+    assert len(harness.kube.names("PersistentVolumeClaim")) == 2
+    await harness.edit(hibernated=False)
+    assert harness.world["phase"] == "Ready"
+
+
 async def test_paused_world_is_observed_but_not_changed() -> None:
     harness = await running(4)
     await harness.edit(paused=True)
@@ -272,6 +282,7 @@ async def test_paused_world_is_observed_but_not_changed() -> None:
     [
         ({"sequencer": {"leaseDuration": "5s"}}, "spec.sequencer.leaseDuration"),
         ({"validators": {"replicas": 0}}, "spec.validators.replicas"),
+        ({"revocation": {"delivery": {"sinks": [{"pigeon": {}}]}}}, "spec.revocation.delivery.sinks[0]"),
         ({"governance": {"keys": ["nobody"]}}, "spec.governance.keys"),
     ],
 )

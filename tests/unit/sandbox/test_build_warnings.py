@@ -50,7 +50,7 @@ def findings_in(file, source, folder):
 
 BUY = rule('on("shop.buy")', 'emit("shop.sold")')
 SKIPPED = migration('state.pop("old")', '"skipped", in_new_worlds=False')
-IN_A_PACKAGE = "market/trading.py"
+SCRIPT_OR_PACKAGE = pytest.mark.parametrize("file", ["shop.py", "market/trading.py"])
 
 
 @pytest.mark.parametrize(
@@ -74,18 +74,16 @@ IN_A_PACKAGE = "market/trading.py"
         (rule('on_event("till.pay")', "return trigger.actor"), "3: error: .*not events"),
     ],
 )
-def test_a_mistake_is_reported_at_its_line(source, expected, tmp_path):
-    (warning,) = findings_in(IN_A_PACKAGE, source, tmp_path)
-    assert re.match(f"{IN_A_PACKAGE}:{expected}", warning)
-
-
-@pytest.mark.parametrize("file", ["shop.py", "trading.py"])
-@pytest.mark.parametrize(
-    ("source", "line"), [(migration('refuse("no")'), 4), (rule("on(BEAT)"), 3), (BUY + rule('on("shop.sold")'), 6)]
-)
-def test_a_mistake_is_traced_to_the_script_or_a_file_beside_it(source, line, file, tmp_path):
+@SCRIPT_OR_PACKAGE
+def test_a_mistake_is_reported_at_its_line(source, expected, file, tmp_path):
     (warning,) = findings_in(file, source, tmp_path)
-    assert warning.startswith(f"{file}:{line}: ")
+    assert re.match(f"{file}:{expected}", warning)
+
+
+@pytest.mark.parametrize(("source", "line"), [(migration('refuse("no")'), 4), (rule("on(BEAT)"), 3)])
+def test_a_mistake_is_traced_to_a_file_beside_the_script(source, line, tmp_path):
+    (warning,) = findings_in("trading.py", source, tmp_path)
+    assert warning.startswith(f"trading.py:{line}: ")
 
 
 @pytest.mark.parametrize(
@@ -102,8 +100,9 @@ def test_a_mistake_is_traced_to_the_script_or_a_file_beside_it(source, line, fil
         rule('on("shop.ring")', "ring()") + 'def ring():\n    emit("shop.ring")\n',
     ],
 )
-def test_no_warning_is_given_without_evidence_of_a_mistake(source, tmp_path):
-    assert findings_in(IN_A_PACKAGE, source, tmp_path) == []
+@SCRIPT_OR_PACKAGE
+def test_no_warning_is_given_without_evidence_of_a_mistake(source, file, tmp_path):
+    assert findings_in(file, source, tmp_path) == []
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ import pytest
 from obstore.store import MemoryStore
 from syrupy.assertion import SnapshotAssertion
 
+from agentworld_client.bucket.layout import blob_name
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
 from agentworld_core.manifests.delivery_spec import SecretName
@@ -140,6 +141,15 @@ async def test_status_names_the_other_worlds_in_the_configured_bucket(
 @pytest.fixture
 def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scan, "SCAN_INTERVAL_SECONDS", 0.0)
+
+
+@pytest.mark.slow
+@pytest.mark.usefixtures("comparing_always")
+@old_layout
+async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: RunningNode) -> None:
+    removed = blob_name(filling.node.ledger.blobs_at(1)[2])
+    await store.delete_async(removed)
+    await eventually(lambda: removed in names(store), what="the removed object")
 
 
 @pytest.mark.slow
@@ -302,7 +312,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
 
 
 @pytest.mark.slow
-@old_layout
+@both_layouts
 async def test_a_node_uploads_its_last_blocks_at_shutdown(
     alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
 ) -> None:
@@ -335,6 +345,7 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
 
 
 @pytest.mark.slow
+@both_layouts
 async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
     alone: MemoryWorld,
     store: MemoryStore,

@@ -14,6 +14,7 @@ from agentworld_core.blob_protocol import MAX_IDS, MAX_RESPONSE_DATA_BYTES, PIEC
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, Busy, HashMismatch, NotFound
 from agentworld_core.hashing import content_id
+from agentworld_core.messages import Genesis
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.network.interface import Peer, ProtocolUnavailable, RequestFailed, RequestHandler
 from agentworld_node.storage.world_file import WorldFile
@@ -22,8 +23,8 @@ from agentworld_node.sync.blobs import GET_CONTENT, PIECES_PER_REQUEST, BlobExch
 from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_util.clock import monotonic_ms
 from tests.memory_network import MemoryHub, MemoryNetwork
-from tests.unit.node.material import make_genesis
-from tests.unit.node.running import PATIENCE
+from tests.unit.node.material import make_genesis, registrations
+from tests.unit.node.running import PATIENCE, MemoryWorld
 from tests.unit.node.storage.damage import flip_blob
 from tests.waiting import eventually
 
@@ -105,6 +106,20 @@ class TestFetching:
             await me.fetch(by_id(CHUNKS))
         await it.add("new", *CHUNKS)
         assert await me.fetch(by_id(CHUNKS)) == by_id(CHUNKS)
+
+    async def test_a_node_serves_the_blobs_that_its_blocks_refer_to(self, alone: MemoryWorld) -> None:
+        (node,) = await alone.start("v0")
+        await alone.commit("v0", registrations(3)[1])
+        block = node.node.ledger.block(1)
+        assert block is not None
+        network = alone.network("g0")
+        await network.start()
+        me = BlobExchange(world_id=WORLD, requester=PeerRequester(network))
+        ids = [block.prev_block_hash, block.action_root, block.journal_ref, block.receipts_root]
+        found = await me.fetch(ids)
+        assert decode(Genesis, found[ids[0]]) == alone.material.genesis
+        assert [content_id(found[one]) for one in ids] == ids
+        await network.stop()
 
 
 class TestFaultyPeers:
