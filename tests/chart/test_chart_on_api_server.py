@@ -120,6 +120,16 @@ def role(name: str, *rules: dict[str, Any]) -> dict[str, Any]:
     return {"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": metadata, "rules": list(rules)}
 
 
+@pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
+def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights: ApiServer) -> None:
+    for namespace in (NAMESPACE, "staging", "elsewhere"):
+        assert may(rights, "patch", "worlds/status", namespace, "agentworld.dev")
+        assert may(rights, "create", "pods", namespace)
+        assert not may(rights, "create", "pods/exec", namespace)
+        assert not may(rights, "delete", "worlds", namespace, "agentworld.dev")
+        assert not may(rights, "update", "nodes", namespace)
+
+
 @pytest.mark.parametrize("rights", ["namespaced"], indirect=True, ids=["two namespaces"])
 def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights: ApiServer) -> None:
     for namespace in (NAMESPACE, "staging"):

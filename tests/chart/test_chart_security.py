@@ -67,6 +67,12 @@ def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
             assert {"name": "NODE_USER_ID", "value": "any"} in container["env"], where
 
 
+def test_operator_has_startup_liveness_and_readiness_probes(render: Render) -> None:
+    for values in VALUES:
+        container = next(iter(of_kind(render(values), "Deployment")))["spec"]["template"]["spec"]["containers"][0]
+        assert {"startupProbe", "livenessProbe", "readinessProbe"} <= set(container)
+
+
 def test_service_account_token_is_projected_and_not_automounted(render: Render) -> None:
     assert only(render(), "ServiceAccount")["automountServiceAccountToken"] is False
     for where, spec in each_pod(render):

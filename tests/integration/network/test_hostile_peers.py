@@ -123,6 +123,9 @@ def rpc(**fields: object) -> bytes:
 MALFORMED = {
     channels.PROTOCOL: {
         "noise": RNG.randbytes(10_000),
+        "oversized": frame(Kind.REQUEST, 1, b"", length=MAX_FRAGMENT_BYTES + 1),
+        "truncated body": frame(Kind.REQUEST, 1, b"\xff\xff"),
+        "not text": frame(Kind.REQUEST, 1, b"\0\2\xff\xff"),
         "wrong way": frame(Kind.VALUE, 1, b"an answer to nothing"),
         "endless pieces": frame(Kind.REQUEST | 0x80, 1, b"x" * MAX_FRAGMENT_BYTES) * 200,
     },
@@ -436,7 +439,7 @@ async def test_connection_lost_without_a_notification_is_detected_and_reopened(n
     assert victim.connected() == (friend.peer_id,)
 
 
-@on("tls")
+@on_both
 async def test_start_reports_a_port_in_use(nets: Group) -> None:
     (first,) = await mesh(nets, 1)
     second = TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=first.port))

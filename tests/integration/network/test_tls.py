@@ -41,12 +41,14 @@ def frame(kind: int, body: bytes) -> bytes:
 @pytest.mark.parametrize(
     "garbage",
     [
+        frame(Kind.GOSSIP, bytes(MAX_FRAGMENT_BYTES + 1)),
+        frame(0x63, b""),
         frame(Kind.GOSSIP, b"\0"),
         frame(Kind.REQUEST, b"\0\2\xff\xff"),
         frame(Kind.TOPICS, bytes(20_000)),
         frame(Kind.SIGNED | 0x80, bytes(MAX_FRAGMENT_BYTES)) * 200,
     ],
-    ids=["no topic", "not text", "too many topics", "endless pieces"],
+    ids=["a long frame", "an unknown kind", "no topic", "not text", "too many topics", "endless pieces"],
 )
 async def test_malformed_frame_closes_the_stream_and_the_peer_may_reconnect(nets: Group, garbage: bytes) -> None:
     one, two, got = await pair(nets)

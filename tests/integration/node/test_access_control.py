@@ -29,7 +29,7 @@ from tests import processes
 from tests.integration.delays import build_environment
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE, committed
 from tests.integration.node.protected_node import GRANTS, INTERNAL_KEY, TOKENS, ProtectedNode, grant
-from tests.unit.node.material import WORLD, peer_id, registrations
+from tests.unit.node.material import WORLD, now_ms, peer_id, registrations
 from tests.waiting import until
 
 pytestmark = pytest.mark.integration
@@ -177,19 +177,21 @@ class TestTokens:
         assert (response.status, response.headers["Agentworld-May"]) == (200, "look")
         assert response.headers["Cache-Control"].startswith("private")
 
-    async def test_a_revocation_ends_only_the_streams_of_that_token(self, node):
+    @pytest.mark.parametrize("change", ["removed", "expired"])
+    async def test_a_revocation_ends_only_the_streams_of_that_token(self, node, change):
         async with aiohttp.ClientSession() as session:
             revoked, kept = [
                 await session.get(f"{node.url}/v1/events", headers={"Authorization": f"Bearer {token}"}, ssl=node.trust)
                 for token in (AUDITORS, TEAM)
             ]
             assert (revoked.status, kept.status) == (200, 200)
-            await node.apply(clients=ClientRules(tokens=GRANTS[:1]))
+            expiring = [grant("auditors", "Read", expires_at=now_ms() + 2000)] if change == "expired" else []
+            await node.apply(clients=ClientRules(tokens=(GRANTS[0], *expiring)))
             with pytest.raises(aiohttp.ClientError):
                 await asyncio.wait_for(revoked.read(), PATIENCE)
             async with node.client_with(TEAM) as client:
-                await committed(client, registrations(1, prefix="removed")[1])
-            await read_until(kept, "removed0")
+                await committed(client, registrations(1, prefix=change)[1])
+            await read_until(kept, f"{change}0")
         assert (await node.request("GET", f"{node.url}/v1/status", AUDITORS))[0].status == 401
 
     async def test_a_revoked_stream_is_closed_without_a_tcp_reset(self, node):

@@ -8,6 +8,7 @@ import itertools
 import json
 import re
 
+import aiohttp
 import pytest
 
 from agentworld.world import World
@@ -23,7 +24,7 @@ from agentworld_core.world.modules.governance import GOVERNANCE_FIELDS
 from agentworld_node.api.server import OPENAPI_OPERATION, OPERATIONS
 from tests import processes
 from tests.integration.node.cluster_of_nodes import CLI, PATIENCE
-from tests.integration.node.protected_node import TOKENS, ProtectedNode
+from tests.integration.node.protected_node import GRANTS, TOKENS, ProtectedNode
 from tests.sealed_bids import RESERVE, write_sealed_bids
 from tests.unit.node.material import WORLD, Material, now_ms, signer
 
@@ -118,6 +119,17 @@ class TestReading:
         assert (await next_block)["height"] > height
         await ada.act("message.send", to=bob.id, body="hello")
         assert [event["kind"] for event in (await next_events)["events"]] == ["message.sent"]
+
+    async def test_a_revocation_ends_a_poll(self, node, players):
+        ada, _ = players
+        poll = asyncio.create_task(get_signed(node, ada, "/v1/player/events", {"from": "999999", "wait_s": "30"}))
+        await ada.view()
+        await node.apply(clients=ClientRules(tokens=GRANTS[:2]))
+        try:
+            response, _ = await poll
+        except aiohttp.ClientError:
+            return
+        assert response.status == 401  # aiohttp has repeated the request
 
 
 class TestSignatures:
