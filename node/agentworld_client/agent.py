@@ -14,9 +14,7 @@ from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from pathlib import Path
 from typing import Any, overload
 
-from agentworld_client.access.projects import (
-    choose_gateway,
-)
+from agentworld_client.access.projects import choose_gateway
 from agentworld_client.connection.exactly_once import find_unknown_outcome
 from agentworld_client.connection.transport import MIN_BACKOFF_SECONDS
 from agentworld_client.deadlines import parse_clock_time

@@ -120,9 +120,8 @@ class ForkedProcess:
         if not data:
             self.returncode, self.has_lost_server = UNKNOWN_EXIT_CODE, True
         if self.returncode is not None:
-            with contextlib.suppress(
-                OSError
-            ):  # macOS refuses this if the other end is closed, which has the same effect
+            # macOS refuses this if the other end is closed, which has the same effect.
+            with contextlib.suppress(OSError):
                 self._connection.shutdown(socket.SHUT_RD)  # wakes all waiters
             self._connection.close()
 

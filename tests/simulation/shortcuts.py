@@ -6,12 +6,9 @@ whether a signature verifies still depends on the key and on every signed byte.
 
 from __future__ import annotations
 
-import bisect
 import functools
-import os
 import sys
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 from agentworld_core import codec, signing
@@ -22,7 +19,6 @@ from agentworld_core.membership import directory
 from agentworld_core.ordering import mempool
 from agentworld_core.world import actions
 from tests.simulation import adversary, chain, node, oracles
-from tests.unit.node.storage import faults
 
 CACHE_SIZE = 20_000
 
@@ -43,16 +39,6 @@ def verify_quickly(public_key: bytes, signature: bytes, data: bytes) -> bool:
     return len(public_key) == 32 and signature == keyed_hash(public_key, data)
 
 
-def bisect_log(log: Path) -> tuple[bytes, int]:
-    """Return the same as ``faults.written_log`` with few reads. The frames with the current salt precede all others."""
-    with log.open("rb", buffering=0) as file:
-        header, size = file.read(faults._LOG_HEADER), os.fstat(file.fileno()).st_size
-        frame_size, salt = faults._FRAME_HEADER + int.from_bytes(header[8:12], "big"), header[16:24]
-        starts = range(faults._LOG_HEADER, size, frame_size)
-        frames = bisect.bisect_left(starts, True, key=lambda start: os.pread(file.fileno(), 8, start + 8) != salt)
-    return salt, min(faults._LOG_HEADER + frames * frame_size, size)
-
-
 def install(replace: Callable[[Any, str, Any], None]) -> None:
     """Replace the most expensive functions with fast or memoized versions. ``replace`` acts like ``setattr``."""
     replace(signing.Ed25519Signer, "sign", sign_quickly)
@@ -67,6 +53,5 @@ def install(replace: Callable[[Any, str, Any], None]) -> None:
     check_envelope = functools.lru_cache(CACHE_SIZE)(actions.check_envelope)
     for module in (actions, validate):
         replace(module, "check_envelope", check_envelope)
-    replace(faults, "written_log", bisect_log)
     replace(node, "decode_value", functools.lru_cache(CACHE_SIZE)(codec.decode_value))
     replace(directory, "directory_hash", functools.lru_cache(CACHE_SIZE)(directory.directory_hash))

@@ -323,9 +323,8 @@ class HttpTransport:
         Raises GatewayError for an error response.
         """
         headers = {"Accept-Encoding": "identity"}  # agents are many and nearby: not worth compressing
-        async with await self._send(
-            url, "GET", path, None, headers, _build_timeout(_STREAM_SILENCE_SECONDS)
-        ) as response:
+        timeouts = _build_timeout(_STREAM_SILENCE_SECONDS)
+        async with await self._send(url, "GET", path, None, headers, timeouts) as response:
             if response.status != 200:
                 body = await read_body(response, self.max_answer_bytes)
                 raise self._note_refusal(_refusal_of(url, response, body, self._credentials))

@@ -40,9 +40,7 @@ from agentworld_client.mcp.player import READ_ONLY_TOOLS, Player
 from agentworld_client.mcp.quoting import quoted_in_full
 from agentworld_client.mcp.token_directory import TokenDirectory
 from agentworld_client.mcp.tokens import current_token
-from agentworld_client.mcp.toolset import (
-    Toolset,
-)
+from agentworld_client.mcp.toolset import Toolset
 from agentworld_client.mcp.transcript import PAUSED, Transcript
 from agentworld_client.mcp.watch import WorldWatch
 from agentworld_client.rule_failures import RuleFailed

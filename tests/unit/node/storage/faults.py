@@ -10,6 +10,7 @@ data, and the next sync succeeds.
 
 from __future__ import annotations
 
+import bisect
 import errno
 import os
 import random
@@ -42,12 +43,12 @@ def written_log(log: Path) -> tuple[bytes, int]:
 
     After that offset, the file may contain stale frames with an earlier salt.
     """
-    with log.open("rb") as file:
-        header, end = file.read(_LOG_HEADER), _LOG_HEADER
-        page, mark = int.from_bytes(header[8:12], "big"), header[16:24]
-        while os.pread(file.fileno(), _FRAME_HEADER, end)[8:16] == mark != b"":
-            end += _FRAME_HEADER + page
-        return mark, min(end, log.stat().st_size)
+    with log.open("rb", buffering=0) as file:
+        header, size = file.read(_LOG_HEADER), os.fstat(file.fileno()).st_size
+        frame_size, salt = _FRAME_HEADER + int.from_bytes(header[8:12], "big"), header[16:24]
+        starts = range(_LOG_HEADER, size, frame_size)
+        frames = bisect.bisect_left(starts, True, key=lambda start: os.pread(file.fileno(), 8, start + 8) != salt)
+    return salt, min(_LOG_HEADER + frames * frame_size, size)
 
 
 class PowerCut(Exception):
