@@ -1,14 +1,11 @@
 """A real API server accepts our CRDs (structural schema, CEL cost) and validates manifests against them."""
 
-from __future__ import annotations
-
 import copy
 import json
 from typing import Any
 
 import pytest
 import yaml
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.resources import parse_manifest
@@ -50,7 +47,7 @@ def submit_case(server: ApiServer, case: Case) -> Answer:
 
 
 @pytest.mark.parametrize("case", [*CASES, *LARGEST], ids=lambda case: case.name)
-def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer, case: Case) -> None:
+def test_manifest_is_accepted_or_rejected_with_a_readable_message(api, case):
     answer = submit_case(api, case)
     if case.violates:
         assert answer.code == 422, answer.message
@@ -63,7 +60,7 @@ def test_manifest_is_accepted_or_rejected_with_a_readable_message(api: ApiServer
 
 
 @pytest.mark.parametrize("secret", [PRIVATE_KEY, "c2VjcmV0" * 8, "c2VjcmV0" * 600], ids=["PEM", "base64", "long"])
-def test_a_secret_in_place_of_an_agents_public_key_is_not_quoted(api: ApiServer, secret: str) -> None:
+def test_a_secret_in_place_of_an_agents_public_key_is_not_quoted(api, secret):
     manifest = agent_key(publicKey=secret)
     with pytest.raises(InvalidField) as refused:
         parse_manifest(manifest)
@@ -72,7 +69,7 @@ def test_a_secret_in_place_of_an_agents_public_key_is_not_quoted(api: ApiServer,
         assert "c2VjcmV0" not in message
 
 
-def test_every_cel_rule_has_a_case_that_violates_it() -> None:
+def test_every_cel_rule_has_a_case_that_violates_it():
     covered = {case.expected_error for case in CASES}
     # Duration bounds are exempt, because one rule is repeated on many fields. The algorithm has only one valid value.
     uncovered = [
@@ -84,16 +81,16 @@ def test_every_cel_rule_has_a_case_that_violates_it() -> None:
     assert uncovered == []
 
 
-def test_message_of_the_rule_that_each_case_violates(text_snapshot: SnapshotAssertion) -> None:
+def test_message_of_the_rule_that_each_case_violates(text_snapshot):
     assert {case.name: case.expected_error for case in CASES if isinstance(case.violates, Rule)} == text_snapshot
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_spec_schemas_do_not_use_the_pattern_keyword(kind: str) -> None:
+def test_spec_schemas_do_not_use_the_pattern_keyword(kind):
     assert '"pattern":' not in json.dumps(schema(kind)["properties"]["spec"])
 
 
-def test_examples_pass_strict_field_validation(api: ApiServer) -> None:
+def test_examples_pass_strict_field_validation(api):
     for path in [
         *sorted((ROOT / "examples" / "kubernetes").glob("*.yaml")),
         ROOT / "examples" / "modules" / "world.yaml",
@@ -104,7 +101,7 @@ def test_examples_pass_strict_field_validation(api: ApiServer) -> None:
             assert answer.code == 201, answer.message
 
 
-def test_kubectl_get_shows_the_columns(api: ApiServer) -> None:
+def test_kubectl_get_shows_the_columns(api):
     status = {
         "conditions": [condition(name, "True") for name in ("Ready", "RevocationsConverged")],
         "phase": "Running",
@@ -138,7 +135,7 @@ def as_table(server: ApiServer, path: str) -> dict[str, Any]:
     return dict(zip(names, answer.body["rows"][0]["cells"], strict=True))
 
 
-def test_scale_subresource_changes_the_validator_count(api: ApiServer) -> None:
+def test_scale_subresource_changes_the_validator_count(api):
     manifest = resource("World", "scaled", {"validators": {"replicas": 4}})
     create(api, manifest, {"validators": {"ready": 3}, "selector": "agentworld.dev/world=scaled"})
     path = f"{collection(manifest)}/scaled"
@@ -155,7 +152,7 @@ def test_scale_subresource_changes_the_validator_count(api: ApiServer) -> None:
         api.call("DELETE", path)
 
 
-def test_reapplying_the_stored_pod_template_keeps_the_deployment_generation(api: ApiServer) -> None:
+def test_reapplying_the_stored_pod_template_keeps_the_deployment_generation(api):
     """While a rollout is on hold, the operator applies the stored pod template, including its server defaults."""
     path = "/apis/apps/v1/namespaces/default/deployments/kept-gateway"
     plan = plan_world(world("kept"), [], [])
@@ -171,7 +168,7 @@ def test_reapplying_the_stored_pod_template_keeps_the_deployment_generation(api:
         assert again.body["metadata"]["generation"] == 1
 
 
-def test_objects_of_a_world_are_accepted_on_an_ipv6_only_cluster(api: ApiServer) -> None:
+def test_objects_of_a_world_are_accepted_on_an_ipv6_only_cluster(api):
     plan, image = plan_world(world(observers={"replicas": 1}), [], []), Image(reference="node:1")
     for manifest in (
         services.peers_service(plan),

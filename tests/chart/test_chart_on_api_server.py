@@ -1,7 +1,5 @@
 """The chart on a real API server: its objects, its RBAC permissions, and Pod Security admission of its pods."""
 
-from __future__ import annotations
-
 import copy
 from collections.abc import Iterator
 from typing import Any
@@ -74,7 +72,7 @@ def dry_run(cluster: ApiServer, manifest: dict[str, Any], *, user: str = "") -> 
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_api_server_accepts_every_object(render: Render, cluster: ApiServer, values: str) -> None:
+def test_api_server_accepts_every_object(render, cluster, values):
     """The CRDs take seconds to compile. The server has them already, and ``test_chart.py`` compares the chart's."""
     for manifest in render(values):
         if manifest["apiVersion"] != FOREIGN and manifest["kind"] != "CustomResourceDefinition":
@@ -83,7 +81,7 @@ def test_api_server_accepts_every_object(render: Render, cluster: ApiServer, val
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_pods_pass_restricted_pod_security_admission(render: Render, cluster: ApiServer, values: str) -> None:
+def test_pods_pass_restricted_pod_security_admission(render, cluster, values):
     for name, spec in pods(render(values)).items():
         # The priority class is provided by the user's cluster and does not exist here.
         bare = {key: value for key, value in copy.deepcopy(spec).items() if key != "priorityClassName"}
@@ -92,7 +90,7 @@ def test_pods_pass_restricted_pod_security_admission(render: Render, cluster: Ap
         assert answer.code == 201, answer.message
 
 
-def test_pod_with_privilege_escalation_is_rejected(render: Render, cluster: ApiServer) -> None:
+def test_pod_with_privilege_escalation_is_rejected(render, cluster):
     """This is the negative control for the previous test: it shows that admission is enforced."""
     spec = copy.deepcopy(pods(render())[NAME])
     spec["containers"][0]["securityContext"]["allowPrivilegeEscalation"] = True
@@ -121,7 +119,7 @@ def role(name: str, *rules: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
-def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights: ApiServer) -> None:
+def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights):
     for namespace in (NAMESPACE, "staging", "elsewhere"):
         assert may(rights, "patch", "worlds/status", namespace, "agentworld.dev")
         assert may(rights, "create", "pods", namespace)
@@ -131,7 +129,7 @@ def test_cluster_wide_operator_has_its_permissions_in_every_namespace(rights: Ap
 
 
 @pytest.mark.parametrize("rights", ["namespaced"], indirect=True, ids=["two namespaces"])
-def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights: ApiServer) -> None:
+def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights):
     for namespace in (NAMESPACE, "staging"):
         assert may(rights, "list", "secrets", namespace)
         assert may(rights, "patch", "worlds/status", namespace, "agentworld.dev")
@@ -141,7 +139,7 @@ def test_namespaced_operator_has_permissions_only_in_its_namespaces(rights: ApiS
 
 
 @pytest.mark.parametrize("rights", ["", "namespaced"], indirect=True, ids=["all namespaces", "two namespaces"])
-def test_operator_can_grant_lease_access_but_cannot_escalate(rights: ApiServer) -> None:
+def test_operator_can_grant_lease_access_but_cannot_escalate(rights):
     own = {**LEASES, "resourceNames": ["aurora-0", "aurora-sequencer"]}
     answer = dry_run(rights, role("aurora-0", own), user=ACCOUNT)
     assert answer.code == 201, answer.message
@@ -152,7 +150,7 @@ def test_operator_can_grant_lease_access_but_cannot_escalate(rights: ApiServer) 
 
 
 @pytest.mark.parametrize("rights", [""], indirect=True, ids=["all namespaces"])
-def test_the_operator_can_bind_the_role_of_a_node(rights: ApiServer) -> None:
+def test_the_operator_can_bind_the_role_of_a_node(rights):
     made = role("aurora-1", {**LEASES, "resourceNames": ["aurora-1"]})
     binding = {
         **made,
@@ -169,7 +167,7 @@ def test_the_operator_can_bind_the_role_of_a_node(rights: ApiServer) -> None:
         rights.call("DELETE", place(made))
 
 
-def test_each_role_of_the_chart_is_bound_or_aggregated(render: Render) -> None:
+def test_each_role_of_the_chart_is_bound_or_aggregated(render):
     objects = render()
     bound = {binding["roleRef"]["name"] for binding in of_kind(objects, "ClusterRoleBinding")}
     aggregated = {f"{NAME}-{word}" for word in ("view", "edit", "admin")}

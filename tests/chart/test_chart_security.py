@@ -1,7 +1,5 @@
 """The chart's pods meet the restricted Pod Security Standard, and its roles grant only the required permissions."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -27,7 +25,7 @@ def each_container(render: Render) -> list[tuple[str, dict[str, Any]]]:
     ]
 
 
-def test_pods_are_restricted_and_their_writable_volumes_have_a_size_limit(render: Render) -> None:
+def test_pods_are_restricted_and_their_writable_volumes_have_a_size_limit(render):
     for where, spec in each_pod(render):
         assert not HOST_FIELDS & set(spec), where
         assert spec["securityContext"]["runAsNonRoot"] is True, where
@@ -42,7 +40,7 @@ def test_pods_are_restricted_and_their_writable_volumes_have_a_size_limit(render
             assert mount.get("readOnly") or "emptyDir" in volumes[mount["name"]], where
 
 
-def test_containers_are_restricted_have_limits_and_get_no_secret_as_a_variable(render: Render) -> None:
+def test_containers_are_restricted_have_limits_and_get_no_secret_as_a_variable(render):
     assert each_container(render)
     for where, container in each_container(render):
         context = container["securityContext"]
@@ -58,7 +56,7 @@ def test_containers_are_restricted_have_limits_and_get_no_secret_as_a_variable(r
         assert all("secretKeyRef" not in entry.get("valueFrom", {}) for entry in container["env"]), where
 
 
-def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
+def test_user_ids_are_left_unset_on_openshift(render):
     objects = render(serves="security.openshift.io/v1")
     for where, spec in pods(objects).items():
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & set(spec["securityContext"]), where
@@ -67,13 +65,13 @@ def test_user_ids_are_left_unset_on_openshift(render: Render) -> None:
             assert {"name": "NODE_USER_ID", "value": "any"} in container["env"], where
 
 
-def test_operator_has_startup_liveness_and_readiness_probes(render: Render) -> None:
+def test_operator_has_startup_liveness_and_readiness_probes(render):
     for values in VALUES:
         container = next(iter(of_kind(render(values), "Deployment")))["spec"]["template"]["spec"]["containers"][0]
         assert {"startupProbe", "livenessProbe", "readinessProbe"} <= set(container)
 
 
-def test_service_account_token_is_projected_and_not_automounted(render: Render) -> None:
+def test_service_account_token_is_projected_and_not_automounted(render):
     assert only(render(), "ServiceAccount")["automountServiceAccountToken"] is False
     for where, spec in each_pod(render):
         assert spec["automountServiceAccountToken"] is False, where
@@ -86,7 +84,7 @@ def test_service_account_token_is_projected_and_not_automounted(render: Render) 
         assert [token["expirationSeconds"] for token in tokens] == [3600], where
 
 
-def test_operator_network_policy_restricts_ingress_and_egress(render: Render) -> None:
+def test_operator_network_policy_restricts_ingress_and_egress(render):
     policy = only(render(), "NetworkPolicy")["spec"]
     assert set(policy["policyTypes"]) == {"Ingress", "Egress"}
     assert "ingress" not in policy, "the metrics name the Worlds of all teams"
@@ -106,7 +104,7 @@ def test_operator_network_policy_restricts_ingress_and_egress(render: Render) ->
     ("lists", "admitted"),
     [(["nodeMetricsFrom"], "nodeMetricsFrom"), (["nodeMetricsFrom", "ingressFrom"], "ingressFrom")],
 )
-def test_only_the_named_monitors_reach_the_operator(render: Render, lists: list[str], admitted: str) -> None:
+def test_only_the_named_monitors_reach_the_operator(render, lists, admitted):
     settings = [f"networkPolicy.{name}[0].podSelector.matchLabels.app={name}" for name in lists]
     (rule,) = only(render("", *settings), "NetworkPolicy")["spec"]["ingress"]
     assert rule["from"] == [{"podSelector": {"matchLabels": {"app": admitted}}}]
@@ -114,7 +112,7 @@ def test_only_the_named_monitors_reach_the_operator(render: Render, lists: list[
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_helm_test_takes_the_network_path_of_the_operator(render: Render, values: str) -> None:
+def test_helm_test_takes_the_network_path_of_the_operator(render, values):
     objects = render(values)
     selector = only(objects, "NetworkPolicy")["spec"]["podSelector"]
     (term,) = selector["matchExpressions"]
@@ -126,7 +124,7 @@ def test_helm_test_takes_the_network_path_of_the_operator(render: Render, values
         assert check["spec"].get(field) == operator["spec"].get(field)
 
 
-def test_only_dns_is_open_to_every_address_when_both_destinations_are_set(render: Render) -> None:
+def test_only_dns_is_open_to_every_address_when_both_destinations_are_set(render):
     names, server, buckets, worlds = only(render("full"), "NetworkPolicy")["spec"]["egress"]
     assert "to" not in names
     assert server["to"] == [{"ipBlock": {"cidr": "192.0.2.1/32"}}]
@@ -135,7 +133,7 @@ def test_only_dns_is_open_to_every_address_when_both_destinations_are_set(render
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_roles_have_no_wildcards_or_escalation_paths(render: Render, values: str) -> None:
+def test_roles_have_no_wildcards_or_escalation_paths(render, values):
     rules = [(role["metadata"]["name"], rule) for role in of_kind(render(values), *ROLES) for rule in role["rules"]]
     for name, rule in rules:
         assert "*" not in [*rule["apiGroups"], *rule["resources"], *rule["verbs"]], name
@@ -150,7 +148,7 @@ def verbs(rules: list[dict[str, Any]], group: str, resource: str) -> set[str]:
     }
 
 
-def test_operator_role_grants_exactly_the_expected_verbs(render: Render) -> None:
+def test_operator_role_grants_exactly_the_expected_verbs(render):
     manage = "get list watch create patch delete"
     expected = {
         ("agentworld.dev", "worlds"): "get list watch patch",
@@ -181,7 +179,7 @@ def test_operator_role_grants_exactly_the_expected_verbs(render: Render) -> None
     assert {key: verbs(rules, *key) for key in expected} == {key: set(text.split()) for key, text in expected.items()}
 
 
-def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render) -> None:
+def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render):
     objects = render("namespaced")
     assert of_kind(objects, "ClusterRole", "ClusterRoleBinding") == []
     *watched, election = of_kind(objects, "Role")
@@ -199,7 +197,7 @@ def test_namespaced_operator_gets_roles_instead_of_cluster_roles(render: Render)
 
 
 @pytest.mark.parametrize("values", VALUES)
-def test_bindings_bind_the_operators_account_to_a_role_that_exists(render: Render, values: str) -> None:
+def test_bindings_bind_the_operators_account_to_a_role_that_exists(render, values):
     objects = render(values)
     account = only(objects, "Deployment")["spec"]["template"]["spec"]["serviceAccountName"]
     for binding in of_kind(objects, "RoleBinding", "ClusterRoleBinding"):
@@ -213,7 +211,7 @@ def test_bindings_bind_the_operators_account_to_a_role_that_exists(render: Rende
             assert (rule["resources"], len(rule["resourceNames"]), rule["verbs"]) == (["leases"], 1, ["get"])
 
 
-def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(render: Render) -> None:
+def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(render):
     plurals = {crd(kind)["spec"]["names"]["plural"] for kind in FILES}
     granted = {}
     for word in ("view", "edit", "admin"):
@@ -233,10 +231,10 @@ def test_user_permissions_are_aggregated_into_the_view_edit_and_admin_roles(rend
     assert written == {"get", "list", "watch"}
 
 
-def test_permissions_for_routes_can_be_withheld(render: Render) -> None:
+def test_permissions_for_routes_can_be_withheld(render):
     rules = only(render("", "rbac.routes=false"), "ClusterRole", NAME)["rules"]
     assert not {"ingresses", "httproutes"} & {resource for rule in rules for resource in rule["resources"]}
 
 
-def test_rbac_objects_can_be_disabled(render: Render) -> None:
+def test_rbac_objects_can_be_disabled(render):
     assert of_kind(render("", "rbac.create=false"), *ROLES, "RoleBinding", "ClusterRoleBinding") == []

@@ -1,7 +1,5 @@
 """The CRDs are small enough for `kubectl apply`, and the shortened schema of a World still validates every spec."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
@@ -45,17 +43,17 @@ def validation(root: dict[str, Any]) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_crd_is_within_the_size_budget(kind: str) -> None:
+def test_crd_is_within_the_size_budget(kind):
     assert applied_size(crd(kind)) < SIZE_BUDGET, "see 'The API stays at v1alpha1' in docs/develop/decisions.md"
 
 
-def test_shortening_keeps_every_field_and_all_validation_of_the_spec(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_shortening_keeps_every_field_and_all_validation_of_the_spec(monkeypatch):
     monkeypatch.setattr(crds, "shorten_world_schema", lambda full: full)
     full = crds.build_crd(crds.KINDS[0])["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
     assert validation(schema("World")) == validation(full)
 
 
-def test_every_spec_field_of_a_world_is_described_or_its_parent_says_where() -> None:
+def test_every_spec_field_of_a_world_is_described_or_its_parent_says_where():
     fields = dict(walk(schema("World")["properties"]["spec"], "spec"))
     pointers = tuple(
         path
@@ -70,7 +68,7 @@ def test_every_spec_field_of_a_world_is_described_or_its_parent_says_where() -> 
     ] == []
 
 
-def test_the_paths_that_descriptions_point_to_are_described() -> None:
+def test_the_paths_that_descriptions_point_to_are_described():
     text = json.dumps(schema("World"))
     for kind, pattern in (
         ("Validator", r"kubectl explain validator\.([\w.]+\w)"),
@@ -84,5 +82,5 @@ def test_the_paths_that_descriptions_point_to_are_described() -> None:
 
 
 @pytest.mark.parametrize("status", [{"head": {"height": -1}}, {"sequencer": {"holder": "v" * 1000}}])
-def test_the_operators_tests_still_check_the_limits_of_a_worlds_status(status: dict[str, Any]) -> None:
+def test_the_operators_tests_still_check_the_limits_of_a_worlds_status(status):
     assert status_errors("World", status)

@@ -1,9 +1,6 @@
 """The dashboard's first row on composed series, above all on missing ones. tests/e2e has the test with a real World."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 from agentworld_client.nodes.disk_time import MAX_SECONDS
 from tests.dashboard import HIBERNATED, NONE, UNKNOWN, build_queries, read_panels
@@ -124,7 +121,7 @@ CASES: dict[str, tuple[Samples, dict[str, Samples]]] = {
 }
 
 
-def test_first_row_shows_faults_and_never_takes_a_missing_series_for_health(tmp_path: Path) -> None:
+def test_first_row_shows_faults_and_never_takes_a_missing_series_for_health(tmp_path):
     queries = build_queries()
     cases = [
         {
@@ -146,7 +143,7 @@ def test_first_row_shows_faults_and_never_takes_a_missing_series_for_health(tmp_
     promtool("test", "rules", str(tmp_path / "cases.json"))
 
 
-def test_each_value_that_stands_for_a_state_is_shown_as_a_word() -> None:
+def test_each_value_that_stands_for_a_state_is_shown_as_a_word():
     words = {}
     for title in CASES["healthy"][1]:
         (override,) = read_panels()[title]["fieldConfig"]["overrides"]

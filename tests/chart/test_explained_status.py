@@ -9,8 +9,6 @@ counts for every kind and every status field that it can stand for:
   parent.
 """
 
-from __future__ import annotations
-
 import re
 from functools import cache
 
@@ -77,7 +75,7 @@ def read_guides() -> dict[str, str]:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_every_status_field_that_a_guide_names_is_described(kind: str) -> None:
+def test_every_status_field_that_a_guide_names_is_described(kind):
     descriptions = find_status_fields(kind)
     named = {path: name for name, page in read_guides().items() for path in find_named_fields(page, kind)}
     assert "status.conditions.message" in named
@@ -103,5 +101,5 @@ def test_every_status_field_that_a_guide_names_is_described(kind: str) -> None:
         ("`spec.backup.recoveryPoint`, `spec.gateway.access.tokens`, `height`, and bucketTime in prose", ""),
     ],
 )
-def test_each_way_to_name_a_field_is_recognized(page: str, expected: str) -> None:
+def test_each_way_to_name_a_field_is_recognized(page, expected):
     assert find_named_fields(page, "World") == {f"status.{path}" for path in expected.split()}

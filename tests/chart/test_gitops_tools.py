@@ -1,7 +1,5 @@
 """The CRDs and the example's kustomize configuration suit the tools that compare and rename resources."""
 
-from __future__ import annotations
-
 import re
 from collections.abc import Iterator
 from typing import Any
@@ -37,13 +35,13 @@ def walk(node: dict[str, Any], path: str, *, is_atomic: bool = False) -> Iterato
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_no_field_in_an_atomic_list_has_a_default(kind: str) -> None:
+def test_no_field_in_an_atomic_list_has_a_default(kind):
     """With server-side apply, Argo CD would show such a default as a permanent difference."""
     assert [path for path, node, is_atomic in walk(schema(kind), kind) if is_atomic and "default" in node] == []
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_kustomize_renames_every_reference_to_another_resource(kind: str) -> None:
+def test_kustomize_renames_every_reference_to_another_resource(kind):
     paths = {path for path, _, _ in walk(schema(kind)["properties"]["spec"], "spec")}
     expected = {(target, path) for path in paths for target, end in REFERENCES.items() if re.search(f"({end})$", path)}
     assert {path for path in paths if re.search("Refs?/name$", path)} <= {path for _, path in expected}
@@ -56,7 +54,7 @@ def test_kustomize_renames_every_reference_to_another_resource(kind: str) -> Non
     ("example", "workload", "policy"),
     [("gitops", "folk.yaml", "folk-policy.yaml"), ("kubernetes/mcp", "mcp.yaml", "policy.yaml")],
 )
-def test_example_lets_its_pods_reach_gateways_but_not_validators(example: str, workload: str, policy: str) -> None:
+def test_example_lets_its_pods_reach_gateways_but_not_validators(example, workload, policy):
     def read(name: str) -> Any:
         return next(yaml.safe_load_all((ROOT / "examples" / example / name).read_text("utf-8")))
 

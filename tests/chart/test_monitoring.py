@@ -1,11 +1,8 @@
 """The chart's Prometheus and Grafana objects are opt-in, select their targets, and query only existing metrics."""
 
-from __future__ import annotations
-
 import json
 import re
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -18,7 +15,7 @@ from agentworld_node import metrics
 from agentworld_operator import monitoring
 from agentworld_operator.plan.pods import Image, follower_deployment, validator_pod
 from tests.chart.crd import ROOT
-from tests.chart.helm import CHART, NAME, Helm, Render, of_kind, only, read
+from tests.chart.helm import CHART, NAME, of_kind, only, read
 from tests.programs import promtool
 from tests.unit.core.manifests.samples import world
 
@@ -41,18 +38,18 @@ def expressions() -> Iterator[tuple[str, str]]:
         yield variable["name"], variable["query"]["query"]
 
 
-def test_monitoring_objects_are_disabled_by_default(render: Render) -> None:
+def test_monitoring_objects_are_disabled_by_default(render):
     assert of_kind(render(), *ON_REQUEST) == []
 
 
-def test_monitoring_objects_carry_the_configured_labels(render: Render) -> None:
+def test_monitoring_objects_carry_the_configured_labels(render):
     for kind in ON_REQUEST:
         labels = only(render("metrics"), kind)["metadata"]["labels"]
         assert {"release": "prometheus"}.items() <= labels.items()
     assert labels["grafana_dashboard"] == "1"
 
 
-def test_service_monitor_selects_the_operator(render: Render) -> None:
+def test_service_monitor_selects_the_operator(render):
     monitor = only(render("metrics"), "ServiceMonitor")
     service = only(render("metrics"), "Service", f"{NAME}-metrics")
     assert monitor["spec"]["endpoints"][0]["port"] == service["spec"]["ports"][0]["name"]
@@ -62,7 +59,7 @@ def test_service_monitor_selects_the_operator(render: Render) -> None:
     assert re.fullmatch(job, service["metadata"]["name"])
 
 
-def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> None:
+def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render):
     def places(*settings: str) -> object:
         return only(render("metrics", *settings), "PodMonitor")["spec"]["namespaceSelector"]
 
@@ -72,7 +69,7 @@ def test_pod_monitor_selects_nodes_in_the_watched_namespaces(render: Render) -> 
     assert [item["key"] for item in spec["selector"]["matchExpressions"]] == spec["podTargetLabels"] == [WORLD_LABEL]
 
 
-def test_pod_monitor_scrapes_each_pod_once(render: Render) -> None:
+def test_pod_monitor_scrapes_each_pod_once(render):
     topology, image = plan_world(world("aurora"), [], []), Image(reference="node:1")
     validator = validator_pod(topology, topology.members[0], image, claim="data")
     for pod in (validator, follower_deployment(topology, "gateway", image)["spec"]["template"]):
@@ -85,7 +82,7 @@ def test_pod_monitor_scrapes_each_pod_once(render: Render) -> None:
         assert targets == [("https", 8081)]
 
 
-def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) -> None:
+def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm):
     def notes(*settings: str) -> str:
         options = [word for setting in settings for word in ("--set", setting)]
         return helm.run("install", "r", str(CHART), "--dry-run=client", *options).stdout.partition("NOTES:")[2]
@@ -98,26 +95,26 @@ def test_install_notes_warn_if_the_network_policy_blocks_prometheus(helm: Helm) 
     assert "nodeMetricsFrom" not in notes(*both, let_in)
 
 
-def test_alerts_and_dashboard_are_rendered_unchanged(render: Render) -> None:
+def test_alerts_and_dashboard_are_rendered_unchanged(render):
     assert only(render("metrics"), "PrometheusRule")["spec"] == read(ALERTS)
     made = only(render("metrics"), "ConfigMap")["data"]["agent-world.json"]
     assert json.loads(made) == json.loads(DASHBOARD.read_text(encoding="utf-8"))
 
 
-def test_every_queried_metric_exists() -> None:
+def test_every_queried_metric_exists():
     asked = {(place, name) for place, text in expressions() for name in re.findall(r"\bagentworld_\w+", text)}
     assert {(place, name) for place, name in asked if name not in KNOWN} == set()
     assert len(asked) > 30
 
 
-def test_every_recorded_series_is_defined_before_its_use() -> None:
+def test_every_recorded_series_is_defined_before_its_use():
     defined = set()
     for rule in read(ALERTS)["groups"][0]["rules"]:
         defined.add(rule.get("record"))
         assert set(re.findall(r"\bagentworld:\w+", rule["expr"])) <= defined
 
 
-def test_every_alert_has_a_description_and_is_documented() -> None:
+def test_every_alert_has_a_description_and_is_documented():
     manual = (ROOT / "docs/reference/metrics.md").read_text(encoding="utf-8")
     for rule in (rule for rule in read(ALERTS)["groups"][0]["rules"] if "alert" in rule):
         assert set(rule["annotations"]) == {"summary", "description"}
@@ -126,11 +123,11 @@ def test_every_alert_has_a_description_and_is_documented() -> None:
 
 
 @pytest.mark.parametrize("cases", ["alerts_test.yaml", "alerts_hours_test.yaml"])
-def test_alerts_fire_and_resolve_under_promtool(cases: str) -> None:
+def test_alerts_fire_and_resolve_under_promtool(cases):
     promtool("test", "rules", str(ROOT / "tests" / "chart" / cases))
 
 
-def test_dashboard_queries_are_valid_promql(tmp_path: Path) -> None:
+def test_dashboard_queries_are_valid_promql(tmp_path):
     asked = {place: text for place, text in expressions() if not text.startswith("label_values")}
     # Grafana fills in its variables.
     rules = [{"alert": place, "expr": text.replace("$__rate_interval", "5m")} for place, text in asked.items()]
@@ -150,7 +147,7 @@ def lost(given: Any, kept: Any, place: str = "") -> Iterator[str]:
         yield place
 
 
-def test_dashboard_has_only_fields_that_grafana_knows() -> None:
+def test_dashboard_has_only_fields_that_grafana_knows():
     """Grafana's SDK models drop unknown fields, so a round trip through them reveals typos."""
     register_default_plugins()
     dashboard = json.loads(DASHBOARD.read_text(encoding="utf-8"))

@@ -11,8 +11,6 @@ The files alerts*_test.yaml have composed series instead: all warnings, full dis
 last for hours. In `make long`, tests/e2e/test_world.py has Prometheus evaluate the rules live.
 """
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -77,9 +75,7 @@ def critical(selector: str = "") -> str:
         "no pod is left",
     ],
 )
-def test_critical_alert_fires_and_lasts_until_the_recovery(
-    name: str, without_job: str, unavailable: list[str], tmp_path: Path
-) -> None:
+def test_critical_alert_fires_and_lasts_until_the_recovery(name, without_job, unavailable, tmp_path):
     recording = read(OUTAGES / f"{name}.yaml")
     events, step = recording["events"], recording["interval"]
     fired, resolved = events["failure"] + FIRES_WITHIN_SECONDS[name], events["recovery"] + RESOLVES_WITHIN_SECONDS
@@ -94,7 +90,7 @@ def test_critical_alert_fires_and_lasts_until_the_recovery(
     replay(tmp_path, recording, expected, without_job=without_job)
 
 
-def test_backup_keeps_its_age_when_its_node_restarts_without_the_bucket(tmp_path: Path) -> None:
+def test_backup_keeps_its_age_when_its_node_restarts_without_the_bucket(tmp_path):
     recording = read(OUTAGES / "power_loss.yaml")
     seconds = range(0, recording["events"]["recovery"], recording["interval"])
     # The object store failed just before the recording began, which is the time 0.

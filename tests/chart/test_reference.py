@@ -1,7 +1,5 @@
 """The generated reference pages cover every status field and Helm value, and their generator rejects gaps."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from typing import Any
 
@@ -21,7 +19,7 @@ def field_paths(node: dict[str, Any], path: str) -> Iterator[str]:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_every_status_field_is_in_the_section_of_its_kind(kind: str) -> None:
+def test_every_status_field_is_in_the_section_of_its_kind(kind):
     page = (ROOT / "docs/reference/custom-resources.md").read_text(encoding="utf-8")
     section = page.partition(f"### {kind} status\n")[2].partition("\n### ")[0]
     paths = list(field_paths(schema(kind)["properties"]["status"], "status"))
@@ -30,16 +28,16 @@ def test_every_status_field_is_in_the_section_of_its_kind(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", COMMON_FIELDS)
-def test_common_fields_exist_in_the_crds(kind: str) -> None:
+def test_common_fields_exist_in_the_crds(kind):
     assert set(COMMON_FIELDS[kind]) <= set(field_paths(schema(kind)["properties"]["spec"], "spec"))
 
 
-def test_common_fields_stay_few() -> None:
+def test_common_fields_stay_few():
     assert sum(map(len, COMMON_FIELDS.values())) <= 35
 
 
 @pytest.mark.parametrize("path", ["spec.rotation.never", "spec.algorithm"])
-def test_an_unknown_or_deprecated_common_field_is_rejected(path: str) -> None:
+def test_an_unknown_or_deprecated_common_field_is_rejected(path):
     with pytest.raises(SystemExit, match=path):
         describe_common_fields({"MembershipKey": {path: "A purpose"}})
 
@@ -53,7 +51,7 @@ def values_schema() -> dict[str, Any]:
     return {"properties": {"probe": {"type": "object", "properties": probe}}}
 
 
-def test_descriptions_come_from_the_comments_or_else_from_the_schema() -> None:
+def test_descriptions_come_from_the_comments_or_else_from_the_schema():
     values = values_schema()
     copy_descriptions("probe:\n  # An aside.\n  # -- First line,\n  # second line.\n  period: 2\n", values)
     tables = describe_values({"probe.period": 2}, values)
@@ -61,13 +59,13 @@ def test_descriptions_come_from_the_comments_or_else_from_the_schema() -> None:
     assert "| `probe.delay` | integer | not set | Only in the schema. |" in tables
 
 
-def test_value_without_a_comment_is_rejected_even_if_the_schema_has_an_old_copy() -> None:
+def test_value_without_a_comment_is_rejected_even_if_the_schema_has_an_old_copy():
     values = values_schema()
     copy_descriptions("# -- The group.\nprobe:\n  period: 2\n", values)
     with pytest.raises(SystemExit, match=r"probe\.period"):
         describe_values({"probe.period": 2}, values)
 
 
-def test_value_that_is_not_in_the_schema_is_rejected() -> None:
+def test_value_that_is_not_in_the_schema_is_rejected():
     with pytest.raises(SystemExit, match=r"probe\.timeout"):
         copy_descriptions("probe:\n  # -- Described.\n  timeout: 2\n", values_schema())

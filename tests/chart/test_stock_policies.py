@@ -1,7 +1,5 @@
 """Every pod that the operator, the chart, the examples or the manual create passes the common admission policies."""
 
-from __future__ import annotations
-
 import re
 import textwrap
 from collections.abc import Iterable, Iterator
@@ -14,7 +12,6 @@ from agentworld_core.planning.topology import FOLLOWERS, plan_world
 from agentworld_operator.modules.build_pod import with_node_resources
 from agentworld_operator.plan.canary import probe_pod
 from agentworld_operator.plan.pods import follower_deployment, validator_pod
-from tests.chart.api_server import ApiServer
 from tests.chart.crd import ROOT
 from tests.chart.helm import Manifest, Render, read
 from tests.stock_policies import Pod, broken_rules, limits_ephemeral_storage
@@ -75,11 +72,11 @@ def every_pod(render: Render) -> dict[str, Pod]:
     return pods
 
 
-def test_every_pod_passes_the_stock_policies(every_pod: dict[str, Pod]) -> None:
+def test_every_pod_passes_the_stock_policies(every_pod):
     assert {name: broken for name, pod in every_pod.items() if (broken := broken_rules(pod))} == {}
 
 
-def test_every_pod_passes_restricted_pod_security_admission(every_pod: dict[str, Pod], api: ApiServer) -> None:
+def test_every_pod_passes_restricted_pod_security_admission(every_pod, api):
     path, labels = "/api/v1/namespaces/policies", {"pod-security.kubernetes.io/enforce": "restricted"}
     namespace = {"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "policies", "labels": labels}}
     assert api.apply(path, namespace).code in (200, 201)
@@ -89,7 +86,7 @@ def test_every_pod_passes_restricted_pod_security_admission(every_pod: dict[str,
         assert answer.code == 201, f"{name}: {answer.message}"
 
 
-def test_a_limit_of_ephemeral_storage_reaches_every_pod_of_the_chart_and_of_a_world(render: Render) -> None:
+def test_a_limit_of_ephemeral_storage_reaches_every_pod_of_the_chart_and_of_a_world(render):
     pods = operator_pods({"resources": {"limits": {"ephemeral-storage": "1Gi"}}})
     pods |= pods_in(render("", "operator.resources.limits.ephemeral-storage=100Mi"))
     assert [name for name, pod in pods.items() if not limits_ephemeral_storage(pod)] == []

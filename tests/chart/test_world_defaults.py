@@ -1,7 +1,5 @@
 """The chart passes ``worldDefaults`` to the operator, and refuses a value that would fail in every World."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any
@@ -36,12 +34,12 @@ def install(helm: Helm, directory: Path, defaults: Any) -> WorldDefaults | str:
         {"tolerations": [{"operator": "Exists"}], "networkPolicyPeers": [{"ipBlock": {"cidr": "2001:db8::/32"}}]},
     ],
 )
-def test_operator_receives_the_defaults_unchanged(helm: Helm, tmp_path: Path, defaults: dict[str, Any]) -> None:
+def test_operator_receives_the_defaults_unchanged(helm, tmp_path, defaults):
     assert install(helm, tmp_path, defaults) == parse_defaults(json.dumps(defaults)) != NO_DEFAULTS
 
 
 @pytest.mark.parametrize("defaults", [{}, None])
-def test_there_are_no_defaults_without_the_block(helm: Helm, tmp_path: Path, defaults: Any) -> None:
+def test_there_are_no_defaults_without_the_block(helm, tmp_path, defaults):
     assert install(helm, tmp_path, defaults) == NO_DEFAULTS
 
 
@@ -70,7 +68,7 @@ def test_there_are_no_defaults_without_the_block(helm: Helm, tmp_path: Path, def
         ({"networkPolicyPeers": [{"podSelector": {"matchExpressions": [{"key": "a", "operator": "In"}]}}]}, "values"),
     ],
 )
-def test_helm_refuses_a_wrong_default(helm: Helm, tmp_path: Path, defaults: dict[str, Any], says: str) -> None:
+def test_helm_refuses_a_wrong_default(helm, tmp_path, defaults, says):
     error = install(helm, tmp_path, defaults)
     assert isinstance(error, str)
     assert "worldDefaults" in error

@@ -1,7 +1,5 @@
 """`cluster check` lists all missing prerequisites of a provider at once. Docker, kind and Go are stubs."""
 
-from __future__ import annotations
-
 import os
 import platform
 from pathlib import Path
@@ -31,7 +29,7 @@ def check(machine: StubMachine, **environment: str) -> list[str]:
     return problems
 
 
-def test_with_only_docker_all_other_programs_are_listed(machine: StubMachine) -> None:
+def test_with_only_docker_all_other_programs_are_listed(machine):
     machine.add("docker")
     *programs, api_server = check(machine)
     assert [problem.split()[0] for problem in programs] == ["kind", "kubectl"]
@@ -42,7 +40,7 @@ def test_with_only_docker_all_other_programs_are_listed(machine: StubMachine) ->
 
 
 @pytest.mark.parametrize("source", ["PATH", "micromamba", "Go build"])
-def test_kind_needs_a_source_of_the_api_server_programs(machine: StubMachine, source: str) -> None:
+def test_kind_needs_a_source_of_the_api_server_programs(machine, source):
     for name in ("docker", "kind", "kubectl", "helm"):
         machine.add(name)
     assert len(check(machine)) == 1
@@ -55,7 +53,7 @@ def test_kind_needs_a_source_of_the_api_server_programs(machine: StubMachine, so
     assert check(machine) == []
 
 
-def test_kind_runs_helm_3_unless_it_has_helm_4(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_kind_runs_helm_3_unless_it_has_helm_4(machine, monkeypatch):
     machine.add("helm", "echo v3.21.4")
     for name, value in machine.environment.items():
         monkeypatch.setenv(name, value)
@@ -65,7 +63,7 @@ def test_kind_runs_helm_3_unless_it_has_helm_4(machine: StubMachine, monkeypatch
     assert provider.program("helm") == str(environment_dir() / "bin" / "helm")
 
 
-def test_kind_needs_a_running_docker_engine(machine: StubMachine) -> None:
+def test_kind_needs_a_running_docker_engine(machine):
     for name in ("kind", "kubectl", "helm", "micromamba"):
         machine.add(name)
     machine.add("docker", "exit 1")
@@ -85,9 +83,7 @@ def local(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> Local:
     return Local(Folders(Path("/nonexistent/cluster"), "mine"))
 
 
-def test_root_go_and_packages_are_listed_together(
-    local: Local, machine: StubMachine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_root_go_and_packages_are_listed_together(local, machine, monkeypatch):
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     monkeypatch.setattr(debian, "missing", lambda: ["runc"])
     (machine.bin / "apt-get").unlink()
@@ -101,29 +97,25 @@ def test_root_go_and_packages_are_listed_together(
     ("version", "toolchain", "is_enough"),
     [("go1.19.8", "", False), ("go1.24.1", "local", False), ("go1.24.1", "auto", True), ("go1.100.0", "local", True)],
 )
-def test_go_must_be_new_enough_or_able_to_download_a_newer_toolchain(
-    local: Local, machine: StubMachine, version: str, toolchain: str, is_enough: bool
-) -> None:
+def test_go_must_be_new_enough_or_able_to_download_a_newer_toolchain(local, machine, version, toolchain, is_enough):
     machine.add("go", f"echo {version}; echo {toolchain}")
     problems = local.missing_prerequisites()
     assert [problem.split(";")[0] for problem in problems] == ([] if is_enough else [f"{version} is too old"])
 
 
-def test_an_existing_build_needs_no_go(machine: StubMachine) -> None:
+def test_an_existing_build_needs_no_go(machine):
     assert any("install Go" in problem for problem in check(machine)) == (platform.system() == "Linux")
     machine.add_go_build()
     assert not any("install Go" in problem for problem in check(machine))
 
 
-def test_the_local_provider_needs_linux(local: Local, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_local_provider_needs_linux(local, monkeypatch):
     monkeypatch.setattr(platform, "system", lambda: "Darwin")
     (problem,) = local.missing_prerequisites()
     assert "Linux" in problem
 
 
-def test_prebuilt_programs_are_the_default_where_they_can_be_installed(
-    local: Local, machine: StubMachine, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_prebuilt_programs_are_the_default_where_they_can_be_installed(local, machine, monkeypatch):
     from_source = binaries.locate(local.folders.cache)
     monkeypatch.setattr(platform, "machine", lambda: "x86_64")
     assert Local(local.folders).binaries == from_source
@@ -138,9 +130,7 @@ def test_prebuilt_programs_are_the_default_where_they_can_be_installed(
 
 @pytest.mark.usefixtures("local")
 @pytest.mark.parametrize(("created_by", "other"), [("source", "prebuilt"), ("prebuilt", "source")])
-def test_a_cluster_never_starts_with_the_programs_of_the_other_build(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, created_by: str, other: str
-) -> None:
+def test_a_cluster_never_starts_with_the_programs_of_the_other_build(tmp_path, monkeypatch, created_by, other):
     folders = Folders(tmp_path, "mine")
     (folders.state / "etcd").mkdir(parents=True)
     if created_by == "prebuilt":

@@ -1,7 +1,5 @@
 """If a Docker daemon is available, the cluster tool uses kind. Stub programs record the commands that it runs."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 
@@ -66,11 +64,11 @@ def machine(tmp_path: Path) -> Machine:
     return Machine(tmp_path)
 
 
-def test_kind_is_the_provider_when_docker_is_running(machine: Machine) -> None:
+def test_kind_is_the_provider_when_docker_is_running(machine):
     assert machine.tool.run("provider") == "kind\n"
 
 
-def test_up_creates_once_and_purge_deletes(machine: Machine) -> None:
+def test_up_creates_once_and_purge_deletes(machine):
     machine.tool.run("up", "--nodes", "2")
     machine.tool.run("up", "--nodes", "2")
     created = [words for words in machine.called("kind") if words[0] == "create"]
@@ -85,14 +83,14 @@ def test_up_creates_once_and_purge_deletes(machine: Machine) -> None:
     assert len([words for words in machine.called("kind") if words[0] == "delete"]) == 1
 
 
-def test_the_user_can_choose_the_node_image(machine: Machine) -> None:
+def test_the_user_can_choose_the_node_image(machine):
     machine.tool.environment["CLUSTER_KIND_IMAGE"] = "mirror.example.com/kindest/node:v1.36.1"
     machine.tool.run("up")
     (created,) = (words for words in machine.called("kind") if words[0] == "create")
     assert "--image=mirror.example.com/kindest/node:v1.36.1" in created
 
 
-def test_down_keeps_the_containers_and_up_starts_them_again(machine: Machine) -> None:
+def test_down_keeps_the_containers_and_up_starts_them_again(machine):
     machine.tool.run("up", "--nodes", "2")
     machine.tool.run("down")
     assert machine.states() == ["exited"] * 3
@@ -103,7 +101,7 @@ def test_down_keeps_the_containers_and_up_starts_them_again(machine: Machine) ->
     assert [words[0] for words in machine.called("kind") if words[0] in ("create", "delete")] == ["create"]
 
 
-def test_up_repairs_a_paused_node_and_waits_for_every_node(machine: Machine) -> None:
+def test_up_repairs_a_paused_node_and_waits_for_every_node(machine):
     machine.tool.run("up", "--nodes", "2")
     names = sorted(path.name for path in machine.nodes.iterdir())
     (machine.nodes / names[-1]).write_text("paused\n")
@@ -118,14 +116,14 @@ def test_up_repairs_a_paused_node_and_waits_for_every_node(machine: Machine) -> 
 
 
 @pytest.mark.parametrize(("nodes", "cause"), [("2", "from 1 to 2 nodes"), ("0", "between 1 and 9")])
-def test_up_refuses_a_number_of_nodes_that_it_cannot_provide(machine: Machine, nodes: str, cause: str) -> None:
+def test_up_refuses_a_number_of_nodes_that_it_cannot_provide(machine, nodes, cause):
     machine.tool.run("up")
     done = machine.tool.try_run("up", "--nodes", nodes)
     assert (done.returncode, cause in done.stderr) == (1, True)
     assert machine.states() == ["running"]
 
 
-def test_logs_follows_all_nodes_at_once(machine: Machine) -> None:
+def test_logs_follows_all_nodes_at_once(machine):
     machine.tool.run("up", "--nodes", "2")
     # A followed journal never ends. Each stub prints its line only if the other two start while it is running.
     journal = """
@@ -137,13 +135,13 @@ def test_logs_follows_all_nodes_at_once(machine: Machine) -> None:
     assert sorted(printed) == sorted(path.name for path in machine.nodes.iterdir())
 
 
-def test_logs_of_an_unknown_component_lists_the_known_ones(machine: Machine) -> None:
+def test_logs_of_an_unknown_component_lists_the_known_ones(machine):
     machine.tool.run("up")
     done = machine.tool.try_run("logs", "apiserver")
     assert (done.returncode, "kube-apiserver" in done.stderr) == (1, True)
 
 
-def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None:
+def test_images_are_built_by_docker_and_loaded_by_kind(machine):
     machine.tool.run("up")
     assert machine.tool.run("image", "node", "--load") == "localhost/agent-world/node:dev\n"
     build = next(words for words in machine.called("docker") if words[0] == "build")
@@ -157,7 +155,7 @@ def test_images_are_built_by_docker_and_loaded_by_kind(machine: Machine) -> None
     ]
 
 
-def test_a_failed_build_shows_the_output_of_docker(machine: Machine) -> None:
+def test_a_failed_build_shows_the_output_of_docker(machine):
     # BuildKit quotes the failed step after its output, and prints no output at all with --quiet.
     build = """
     [ "$1" = build ] || exit 0
@@ -170,26 +168,26 @@ def test_a_failed_build_shows_the_output_of_docker(machine: Machine) -> None:
     assert (done.returncode, done.stdout, "pip cannot connect" in done.stderr) == (1, "", True)
 
 
-def test_kubectl_arguments_are_passed_through_unchanged(machine: Machine) -> None:
+def test_kubectl_arguments_are_passed_through_unchanged(machine):
     machine.tool.run("up")
     machine.tool.run("kubectl", "-n", "x", "get", "--name", "y z")
     assert machine.called("kubectl")[-1] == ["-n", "x", "get", "--name", "y z"]
 
 
-def test_missing_program_is_named_in_the_error(machine: Machine) -> None:
+def test_missing_program_is_named_in_the_error(machine):
     (machine.bin / "kind").unlink()
     done = machine.tool.try_run("up")
     assert done.returncode == 1
     assert "kind is not on the PATH" in done.stderr
 
 
-def test_fault_injection_on_kind_fails_and_refers_to_docker(machine: Machine) -> None:
+def test_fault_injection_on_kind_fails_and_refers_to_docker(machine):
     done = machine.tool.try_run("fault", "freeze", "kube-apiserver")
     assert done.returncode == 1
     assert "with docker" in done.stderr
 
 
-def test_unknown_image_target_is_rejected(machine: Machine) -> None:
+def test_unknown_image_target_is_rejected(machine):
     done = machine.tool.try_run("image", "everything")
     assert done.returncode == 1
     assert "node, operator" in done.stderr

@@ -1,7 +1,5 @@
 """Finding and installing kube-apiserver, etcd and helm, with stubs for these programs and for micromamba."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path
@@ -51,7 +49,7 @@ def labels() -> list[str]:
     return [toolset.label for toolset in kubernetes_tools.find_toolsets()]
 
 
-def test_the_go_build_is_the_only_version_or_the_second_one(machine: StubMachine) -> None:
+def test_the_go_build_is_the_only_version_or_the_second_one(machine):
     assert labels() == ["no-tools"]
     machine.add_go_build()
     assert labels() == [BUILT]
@@ -59,7 +57,7 @@ def test_the_go_build_is_the_only_version_or_the_second_one(machine: StubMachine
     assert labels() == [INSTALLED, BUILT]
 
 
-def test_the_same_versions_are_not_tested_twice(machine: StubMachine) -> None:
+def test_the_same_versions_are_not_tested_twice(machine):
     machine.add_go_build()
     for name, program in kubernetes_tools.find_built().programs.items():
         (machine.bin / name).symlink_to(program.path)
@@ -71,13 +69,13 @@ def test_the_same_versions_are_not_tested_twice(machine: StubMachine) -> None:
     [("echo v4.0.5", "k8s1.33.1-helm4.0.5"), ("echo v3.19.0", INSTALLED), ("echo v4.0.5; exit 1", INSTALLED)],
     ids=["usable", "too old", "broken"],
 )
-def test_a_usable_program_on_the_path_is_preferred(machine: StubMachine, helm_on_path: str, label: str) -> None:
+def test_a_usable_program_on_the_path_is_preferred(machine, helm_on_path, label):
     machine.add_kubernetes_tools(kubernetes_tools.environment_dir() / "bin")
     machine.add("helm", helm_on_path)
     assert labels() == [label]
 
 
-def test_nothing_is_installed_when_the_programs_are_on_the_path(machine: StubMachine) -> None:
+def test_nothing_is_installed_when_the_programs_are_on_the_path(machine):
     calls = add_micromamba(machine)
     machine.add_kubernetes_tools()
     result = run_script("--require")
@@ -85,7 +83,7 @@ def test_nothing_is_installed_when_the_programs_are_on_the_path(machine: StubMac
     assert not calls.exists()
 
 
-def test_the_programs_are_installed_once_and_only_by_the_script(machine: StubMachine) -> None:
+def test_the_programs_are_installed_once_and_only_by_the_script(machine):
     calls = add_micromamba(machine)
     assert labels() == ["no-tools"]
     assert not calls.exists()
@@ -95,7 +93,7 @@ def test_the_programs_are_installed_once_and_only_by_the_script(machine: StubMac
     assert "--override-channels --channel conda-forge" in call
 
 
-def test_a_damaged_environment_is_installed_again(machine: StubMachine) -> None:
+def test_a_damaged_environment_is_installed_again(machine):
     add_micromamba(machine)
     kubernetes_tools.install()
     (kubernetes_tools.environment_dir() / "bin" / "etcd").unlink()
@@ -103,7 +101,7 @@ def test_a_damaged_environment_is_installed_again(machine: StubMachine) -> None:
     assert kubernetes_tools.find_installed().missing == []
 
 
-def test_without_micromamba_one_line_names_the_remedy(machine: StubMachine) -> None:
+def test_without_micromamba_one_line_names_the_remedy(machine):
     optional, required = run_script(), run_script("--require")
     assert (optional.returncode, required.returncode) == (0, 1)
     (line,) = optional.stderr.splitlines()
@@ -118,7 +116,7 @@ def test_without_micromamba_one_line_names_the_remedy(machine: StubMachine) -> N
     [("echo disk is full >&2; exit 1", "disk is full"), ('echo "exit 1" >"$2/bin/etcd"', "do not run here: etcd")],
     ids=["micromamba fails", "a program does not run"],
 )
-def test_a_failed_installation_is_reported_and_not_used(machine: StubMachine, failure: str, cause: str) -> None:
+def test_a_failed_installation_is_reported_and_not_used(machine, failure, cause):
     add_micromamba(machine, then=failure)
     optional, required = run_script(), run_script("--require")
     assert (optional.returncode, required.returncode) == (0, 1)
@@ -127,7 +125,7 @@ def test_a_failed_installation_is_reported_and_not_used(machine: StubMachine, fa
     assert labels() == ["no-tools"]
 
 
-def test_an_installation_has_a_deadline(machine: StubMachine, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_installation_has_a_deadline(machine, monkeypatch):
     machine.add("micromamba", "exec sleep 600")
     monkeypatch.setattr(kubernetes_tools, "INSTALL_TIMEOUT_SECONDS", 0.1)
     with pytest.raises(ClusterError, match="did not finish"):
@@ -137,7 +135,7 @@ def test_an_installation_has_a_deadline(machine: StubMachine, monkeypatch: pytes
         kubernetes_tools.install()
 
 
-def test_a_killed_installation_is_not_used_and_the_next_one_cleans_up(machine: StubMachine) -> None:
+def test_a_killed_installation_is_not_used_and_the_next_one_cleans_up(machine):
     add_micromamba(machine, then="kill -KILL $PPID")
     assert run_script().returncode < 0
     cache = kubernetes_tools.environment_dir().parent
@@ -149,7 +147,7 @@ def test_a_killed_installation_is_not_used_and_the_next_one_cleans_up(machine: S
     assert not list(cache.glob("partial-*"))
 
 
-def test_a_concurrent_run_waits_and_does_not_install_again(machine: StubMachine) -> None:
+def test_a_concurrent_run_waits_and_does_not_install_again(machine):
     gate = machine.directory / "gate"
     gate.mkdir()
     calls = add_micromamba(machine, then=f"while [ -e '{gate}' ]; do sleep 0.05; done")
@@ -166,7 +164,7 @@ def test_a_concurrent_run_waits_and_does_not_install_again(machine: StubMachine)
     assert len(calls.read_text().splitlines()) == 1
 
 
-def test_traefik_is_installed_on_its_first_use_only(machine: StubMachine) -> None:
+def test_traefik_is_installed_on_its_first_use_only(machine):
     calls = add_micromamba(machine)
     write_stub(machine.directory / "packages" / "traefik", '[ "$1" = version ]')
     kubernetes_tools.install()
@@ -175,7 +173,7 @@ def test_traefik_is_installed_on_its_first_use_only(machine: StubMachine) -> Non
     assert calls.read_text().count("traefik=") == 1
 
 
-def test_a_missing_installer_differs_from_a_failed_installation(machine: StubMachine) -> None:
+def test_a_missing_installer_differs_from_a_failed_installation(machine):
     """Tests are skipped for the former, and fail for the latter."""
     with pytest.raises(kubernetes_tools.NoInstallerError, match="apt-get"):
         kubernetes_tools.provide("promtool")

@@ -1,7 +1,5 @@
 """Real local clusters: pods run, volumes bind, clusters are isolated from each other, and `down` cleans up."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -111,9 +109,7 @@ def assert_host_reaches_a_protected_service_on_the_second_node(tool: Tool) -> No
 
 
 @pytest.mark.long
-def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(
-    tool: Tool, other: Tool, tmp_path: Path
-) -> None:
+def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_another(tool, other, tmp_path):
     assert tool.run("provider") == "local\n"
     tool.run("up")
     other.run("up")
@@ -146,9 +142,7 @@ def test_cluster_runs_pods_volumes_and_dns_and_is_purged_without_affecting_anoth
 
 
 @pytest.mark.long
-def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_on_added_nodes(
-    tool: Tool, tmp_path: Path
-) -> None:
+def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_on_added_nodes(tool, tmp_path):
     tool.run("up")
     run_box(tool, tmp_path)
     before = Remains(tool.name)
@@ -169,7 +163,7 @@ def test_restarted_cluster_keeps_its_objects_and_volumes_and_enforces_policies_o
 
 
 @pytest.mark.long
-def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:
+def test_up_restarts_only_the_dead_processes(tool):
     tool.run("up", "--nodes", "2")
     pids = Remains(tool.name).folders.pids
     before = {path.name: path.read_text() for path in pids.iterdir()}
@@ -189,7 +183,7 @@ def test_up_restarts_only_the_dead_processes(tool: Tool) -> None:
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
 @pytest.mark.long
-def test_interrupted_up_stops_the_processes_that_it_started(tool: Tool, step: str) -> None:
+def test_interrupted_up_stops_the_processes_that_it_started(tool, step):
     with tool.start("up") as process:
         assert process.stderr is not None
         for line in process.stderr:
@@ -203,7 +197,7 @@ def test_interrupted_up_stops_the_processes_that_it_started(tool: Tool, step: st
 
 @pytest.mark.parametrize("step", ["certificates", "1 node", "API server"])
 @pytest.mark.long
-def test_down_cleans_up_after_a_killed_up(tool: Tool, step: str) -> None:
+def test_down_cleans_up_after_a_killed_up(tool, step):
     with tool.start("up") as process:
         assert process.stderr is not None
         for line in process.stderr:

@@ -1,7 +1,5 @@
 """Unit tests of the cluster tool's modules. They do not start a cluster."""
 
-from __future__ import annotations
-
 import ipaddress
 import itertools
 import os
@@ -28,7 +26,7 @@ def networks(addresses: Addresses) -> list[ipaddress.IPv4Network]:
     return [ipaddress.IPv4Network(text) for text in texts]
 
 
-def test_slots_share_no_port_device_or_address() -> None:
+def test_slots_share_no_port_device_or_address():
     every = [Addresses(slot) for slot in range(slots.SLOTS)]
     ports = [port for addresses in every for port in addresses.ports.values()]
     assert len(set(ports)) == len(ports)
@@ -40,7 +38,7 @@ def test_slots_share_no_port_device_or_address() -> None:
     assert max(len(name) for name in names) <= 15  # the kernel's limit for interface names
 
 
-def test_addresses_of_a_slot_lie_in_its_networks() -> None:
+def test_addresses_of_a_slot_lie_in_its_networks():
     addresses = Addresses(3)
     nodes, pods, services = networks(addresses)
     for node in range(1, MAX_NODES + 1):
@@ -50,12 +48,12 @@ def test_addresses_of_a_slot_lie_in_its_networks() -> None:
     assert {ipaddress.IPv4Address(ip) in services for ip in (addresses.dns_ip, addresses.kubernetes_ip)} == {True}
 
 
-def test_slot_is_not_free_if_an_existing_route_overlaps_its_network() -> None:
+def test_slot_is_not_free_if_an_existing_route_overlaps_its_network():
     addresses = Addresses(slots.SLOTS - 1)
     assert not slots.is_free(addresses, [ipaddress.IPv4Network("10.0.0.0/8")])
 
 
-def test_cluster_keeps_its_slot_until_its_state_is_deleted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cluster_keeps_its_slot_until_its_state_is_deleted(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setattr(slots, "_routes", list)
     monkeypatch.setattr(slots, "is_free", lambda addresses, routes: addresses.slot != 1)
@@ -66,7 +64,7 @@ def test_cluster_keeps_its_slot_until_its_state_is_deleted(tmp_path: Path, monke
 
 
 @pytest.mark.parametrize("name", ["", "-a", "a-", "A", "a/b", "..", "a" * 33, "a.b"])
-def test_names_that_are_unsafe_for_directories_and_cgroups_are_rejected(name: str) -> None:
+def test_names_that_are_unsafe_for_directories_and_cgroups_are_rejected(name):
     with pytest.raises(ClusterError, match="name"):
         folders(name)
 
@@ -80,24 +78,24 @@ def test_names_that_are_unsafe_for_directories_and_cgroups_are_rejected(name: st
         ("example.org:5000/a", "example.org:5000/a:latest"),
     ],
 )
-def test_image_references_get_a_default_registry_and_tag(image: str, completed: str) -> None:
+def test_image_references_get_a_default_registry_and_tag(image, completed):
     assert images.reference(image) == completed
 
 
-def test_the_base_image_follows_the_dockerfile() -> None:
+def test_the_base_image_follows_the_dockerfile():
     base = base_image.parse_base("# A comment\nARG BASE=python:3.16-slim-trixie\n")
     assert base.name == "localhost/agent-world/base:3.16-trixie"
     with pytest.raises(ClusterError, match="ARG BASE=python:VERSION"):
         base_image.parse_base("ARG BASE=python:alpine\n")
 
 
-def test_a_base_image_needs_micromamba(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_base_image_needs_micromamba(tmp_path, monkeypatch):
     monkeypatch.setenv("PATH", str(tmp_path))
     with pytest.raises(ClusterError, match="install micromamba"):
         base_image.assemble(base_image.Base(debian="bookworm", python="3.15"), tmp_path)
 
 
-def test_arguments_after_kubectl_or_helm_are_passed_through() -> None:
+def test_arguments_after_kubectl_or_helm_are_passed_through():
     words = ["--name", "x", "kubectl", "-n", "kube-system", "--name", "get"]
     assert cli._split(words) == (["--name", "x", "kubectl"], ["-n", "kube-system", "--name", "get"])
     assert cli._split(["logs", "kubectl"]) == (["logs", "kubectl"], [])
@@ -111,7 +109,7 @@ def processes(tmp_path: Path) -> Iterator[Processes]:
     made.stop(made.names(), seconds=0)
 
 
-def test_stop_terminates_a_process_and_deletes_its_record(processes: Processes) -> None:
+def test_stop_terminates_a_process_and_deletes_its_record(processes):
     pid = processes.spawn("one", ["sleep", "60"])
     assert processes.alive("one")
     processes.stop(["one"], seconds=5)
@@ -119,7 +117,7 @@ def test_stop_terminates_a_process_and_deletes_its_record(processes: Processes) 
     assert processes.names() == []
 
 
-def test_stop_unrecorded_kills_only_the_clusters_stray_processes(processes: Processes) -> None:
+def test_stop_unrecorded_kills_only_the_clusters_stray_processes(processes):
     kept = processes.spawn("kept", ["bash", "-c", "sleep 60; true"], nested=True)
     with (
         subprocess.Popen(["sleep", "60"], env=processes.environment, start_new_session=True) as stray,
@@ -138,14 +136,14 @@ def test_stop_unrecorded_kills_only_the_clusters_stray_processes(processes: Proc
     assert inner.parent == inner.session
 
 
-def test_a_process_that_ignores_sigterm_is_killed(processes: Processes) -> None:
+def test_a_process_that_ignores_sigterm_is_killed(processes):
     pid = processes.spawn("deaf", ["bash", "-c", "trap '' TERM; echo ready; while :; do sleep 60; done"])
     wait_until(lambda: processes.tail("deaf") == "ready", what="the trap")
     processes.stop(["deaf"], seconds=0)
     assert stat_of(pid) is None
 
 
-def test_a_process_is_frozen_thawed_and_killed_by_its_name(processes: Processes) -> None:
+def test_a_process_is_frozen_thawed_and_killed_by_its_name(processes):
     pid = processes.spawn("one", ["sleep", "60"])
 
     def comes_to(states: str) -> None:
@@ -173,9 +171,7 @@ def stranger() -> Iterator[subprocess.Popen[bytes]]:
         process.kill()
 
 
-def test_process_that_reuses_a_recorded_pid_is_not_stopped(
-    processes: Processes, stranger: subprocess.Popen[bytes]
-) -> None:
+def test_process_that_reuses_a_recorded_pid_is_not_stopped(processes, stranger):
     processes.record("mine", stranger.pid)
     path = processes.pids / "mine"
     pid, start, boot = path.read_text().split()
@@ -187,7 +183,7 @@ def test_process_that_reuses_a_recorded_pid_is_not_stopped(
         assert stranger.poll() is None
 
 
-def test_stop_kills_the_children_of_a_dead_session_leader(processes: Processes) -> None:
+def test_stop_kills_the_children_of_a_dead_session_leader(processes):
     leader = processes.spawn("tree", ["bash", "-c", "sleep 60 & echo forked; wait"])
     wait_until(lambda: processes.tail("tree") == "forked", what="the child")
     os.kill(leader, 9)
@@ -197,7 +193,7 @@ def test_stop_kills_the_children_of_a_dead_session_leader(processes: Processes) 
     assert [pid for pid, stat in live_processes() if stat.session == leader] == []
 
 
-def test_process_that_exits_immediately_is_reported_with_its_output(processes: Processes) -> None:
+def test_process_that_exits_immediately_is_reported_with_its_output(processes):
     def start_and_ask() -> None:
         # On a busy machine, spawn itself may notice the exit and raise.
         processes.spawn("brief", ["bash", "-c", "echo no such luck; exec sleep 0"])
@@ -208,7 +204,7 @@ def test_process_that_exits_immediately_is_reported_with_its_output(processes: P
         start_and_ask()
 
 
-def test_deleted_lock_file_is_recreated_on_the_next_acquisition(tmp_path: Path) -> None:
+def test_deleted_lock_file_is_recreated_on_the_next_acquisition(tmp_path):
     path = tmp_path / "lock"
     with slots.locked(path, waiting_for="nobody"):
         path.unlink()
@@ -216,7 +212,7 @@ def test_deleted_lock_file_is_recreated_on_the_next_acquisition(tmp_path: Path) 
             assert path.exists()
 
 
-def test_interrupt_is_deferred_until_the_uninterrupted_block_ends() -> None:
+def test_interrupt_is_deferred_until_the_uninterrupted_block_ends():
     ended: list[str] = []
     with pytest.raises(KeyboardInterrupt):
         interrupted_while_holding(ended)
@@ -232,9 +228,7 @@ def interrupted_while_holding(ended: list[str]) -> None:
     ended.append("what follows")
 
 
-def test_run_in_parallel_waits_for_its_threads_when_interrupted_while_starting_them(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_run_in_parallel_waits_for_its_threads_when_interrupted_while_starting_them(monkeypatch):
     start, given_up, ended = threading.Thread.start, threading.Event(), threading.Event()
 
     def start_and_interrupt(thread: threading.Thread) -> None:
@@ -255,9 +249,7 @@ def test_run_in_parallel_waits_for_its_threads_when_interrupted_while_starting_t
 
 
 @pytest.mark.parametrize("gone", [True, False])
-def test_remove_device_ignores_an_error_only_if_the_device_is_gone(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, gone: bool
-) -> None:
+def test_remove_device_ignores_an_error_only_if_the_device_is_gone(tmp_path, monkeypatch, gone):
     device = tmp_path / "aw0n1"
     device.touch()
 
@@ -276,9 +268,7 @@ def test_remove_device_ignores_an_error_only_if_the_device_is_gone(
             nodes.remove_device("aw0n1")
 
 
-def test_concurrently_created_node_certificates_have_unique_serial_numbers(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_concurrently_created_node_certificates_have_unique_serial_numbers(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     there, addresses = folders("test-a"), Addresses(1)
     pki.create(there, addresses)

@@ -1,7 +1,5 @@
 """Resources that a real API server has stored under the CRDs of each release stay usable under the current CRDs."""
 
-from __future__ import annotations
-
 import copy
 import json
 from collections.abc import Iterator
@@ -144,9 +142,7 @@ def without(document: Object, retired: Object) -> Object:
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_stored_resources_are_read_whole_and_accept_every_kind_of_write(
-    api: ApiServer, stored: list[Object], kind: str
-) -> None:
+def test_stored_resources_are_read_whole_and_accept_every_kind_of_write(api, stored, kind):
     edit = EDITS[kind]
     objects = [obj for obj in stored if obj["kind"] == kind]
     assert objects

@@ -3,11 +3,8 @@
 The first release had no backup.
 """
 
-from __future__ import annotations
-
 import json
 from operator import itemgetter
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,7 +20,7 @@ head_of = itemgetter("genesis_hash", "height", "block_hash", "state_root")
 
 
 @pytest.mark.parametrize("recording", [RELEASE_2, RELEASE_3], ids=lambda directory: directory.name)
-async def test_bucket_of_an_older_release_is_restored(recording: Path, tmp_path: Path) -> None:
+async def test_bucket_of_an_older_release_is_restored(recording, tmp_path):
     extract(recording / "bucket.tar.xz", tmp_path)
     port = free_port()
     words = ("-f", write_manifests(tmp_path, port), "--identity", tmp_path / "identity.txt", "--data", tmp_path / "new")
@@ -35,7 +32,7 @@ async def test_bucket_of_an_older_release_is_restored(recording: Path, tmp_path:
 
 @pytest.mark.long
 @pytest.mark.parametrize("recording", [RELEASE_4, RELEASE_5], ids=lambda directory: directory.name)
-async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording: Path, tmp_path: Path) -> None:
+async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording, tmp_path):
     extract(recording / "bucket.tar.xz", tmp_path)
     last, port = json.loads((tmp_path / "last.json").read_text()), free_port()
     storage = {"snapshotInterval": 4, "objectStore": object_store(port)}
@@ -61,7 +58,7 @@ async def test_world_starts_from_the_last_snapshot_of_an_older_release(recording
         *since(RELEASE_4),
     ],
 )
-async def test_bucket_is_restored_and_continued_with_segments(recording: Path, tmp_path: Path) -> None:
+async def test_bucket_is_restored_and_continued_with_segments(recording, tmp_path):
     extract(recording / "bucket.tar.xz", tmp_path)
     earlier, last = (json.loads((tmp_path / name).read_text()) for name in ("earlier.json", "last.json"))
     released_segments = set((tmp_path / "buckets").glob(SEGMENTS))

@@ -1,7 +1,5 @@
 """A world of 0.5.0 whose results depend on faults of its interpreter keeps them until its module is built again."""
 
-from __future__ import annotations
-
 import tarfile
 from pathlib import Path
 

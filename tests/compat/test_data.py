@@ -1,13 +1,10 @@
 """Data written by released versions is intact when opened, replays to the same state, and can be continued."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
 import lzma
 import sqlite3
-from pathlib import Path
 
 import pytest
 import yaml
@@ -41,7 +38,6 @@ from tests.compat.conftest import (
     RELEASE_7,
     RELEASE_8,
     RELEASES,
-    ReleasedWorld,
     since,
     started,
 )
@@ -63,7 +59,7 @@ DENIED_ROOT = "fa4e728def4197a2e790ac8000bf91f9fd5bc664abb923a3ee62b4314f6e04e6"
 """The state root of release 1 after one module denied an action that another module had already recorded."""
 
 
-def test_released_data_directory_passes_the_check_and_is_not_modified(stopped: Path) -> None:
+def test_released_data_directory_passes_the_check_and_is_not_modified(stopped):
     data = stopped / "nodes" / "relic-0" / "data"
     before = files_below(data)
     report = check(data)
@@ -73,7 +69,7 @@ def test_released_data_directory_passes_the_check_and_is_not_modified(stopped: P
 
 
 @pytest.mark.parametrize("kind", ["world", "node", "archive"])
-async def test_released_data_replays_to_the_same_state_root(release: Path, stopped: Path, kind: str) -> None:
+async def test_released_data_replays_to_the_same_state_root(release, stopped, kind):
     folder = stopped if kind == "world" else stopped / "nodes" / "relic-0"
     source = ArchiveSource(release / "export.tar") if kind == "archive" else DataDirSource(folder)
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
@@ -84,7 +80,7 @@ async def test_released_data_replays_to_the_same_state_root(release: Path, stopp
     source.close()
 
 
-async def test_release_1_world_keeps_module_state_written_by_denied_actions() -> None:
+async def test_release_1_world_keeps_module_state_written_by_denied_actions():
     source = ArchiveSource(RELEASE / "denied.tar")
     verifier = Verifier(await source.genesis(), replay=True, sandbox=WasmSandbox.with_user_cache())
     assert (await verifier.verify(source)).state_root == DENIED_ROOT
@@ -112,9 +108,7 @@ async def test_release_1_world_keeps_module_state_written_by_denied_actions() ->
     ],
     ids=[f"release-{number}-{kind}" for number in range(2, 9) for kind in ("webassembly", "python")],
 )
-async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
-    archive: Path, state_root: str, tmp_path: Path
-) -> None:
+async def test_modules_of_released_protocol_versions_replay_to_the_same_root(archive, state_root, tmp_path):
     if archive.suffix == ".xz":
         with lzma.open(archive) as packed:
             archive = tmp_path / archive.stem
@@ -126,9 +120,7 @@ async def test_modules_of_released_protocol_versions_replay_to_the_same_root(
 
 
 @pytest.mark.parametrize("recording", since(RELEASE_5))
-async def test_released_archive_is_read_through_its_index(
-    recording: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_released_archive_is_read_through_its_index(recording, tmp_path, caplog):
     extract(recording / "indexed.tar.xz", tmp_path)
     with contextlib.closing(ArchiveSource(tmp_path / "world.tar")) as source:
         assert (await source.block(source.header.height)).block.state_root == (tmp_path / "state-root").read_text()
@@ -137,7 +129,7 @@ async def test_released_archive_is_read_through_its_index(
     assert "ignoring" not in caplog.text
 
 
-def test_node_config_has_no_fields_unknown_to_the_previous_release(tmp_path: Path) -> None:
+def test_node_config_has_no_fields_unknown_to_the_previous_release(tmp_path):
     """The operator writes this file for the pods of a World that it has yet to upgrade. They reject unknown fields."""
     extract(RELEASES[-1] / "world.tar.xz", tmp_path)
     released = json.loads((tmp_path / "world/nodes/relic-0/config.json").read_text())
@@ -146,13 +138,13 @@ def test_node_config_has_no_fields_unknown_to_the_previous_release(tmp_path: Pat
     assert written["lease"].keys() <= released["lease"].keys()
 
 
-async def test_released_archive_can_be_imported(release: Path, tmp_path: Path) -> None:
+async def test_released_archive_can_be_imported(release, tmp_path):
     report = await import_archive(release / "export.tar", tmp_path / "data", sandbox=WasmSandbox.with_user_cache())
     assert (report.height, report.state_root) == (10, STATE_ROOTS[release])
     assert (await asyncio.to_thread(check, tmp_path / "data")).is_intact
 
 
-async def test_restarted_world_serves_its_history_and_continues_it(release: Path, relic: ReleasedWorld) -> None:
+async def test_restarted_world_serves_its_history_and_continues_it(release, relic):
     async with connect(relic.gateway, agent="ada", key=keys.load(relic.folder / "ada.pem")) as ada:
         height = (await ada.act("agent.move", to=[2, 9])).height
     async with GatewayClient(relic.gateway) as client:
@@ -164,7 +156,7 @@ async def test_restarted_world_serves_its_history_and_continues_it(release: Path
     assert report.height == height > 10
 
 
-async def test_restarted_world_needs_a_token(relic: ReleasedWorld) -> None:
+async def test_restarted_world_needs_a_token(relic):
     async with GatewayClient(relic.gateway, credentials=Credentials()) as stranger:
         with pytest.raises(GatewayError, match="token"):
             await stranger.block(10)
@@ -175,12 +167,12 @@ async def test_restarted_world_needs_a_token(relic: ReleasedWorld) -> None:
     "command",
     ["inspect block 5", "inspect agent ada", "inspect object lamp --height 6", "inspect snapshot 8", "diff 1 8 --all"],
 )
-def test_commands_read_the_past_of_a_restarted_world(relic: ReleasedWorld, command: str) -> None:
+def test_commands_read_the_past_of_a_restarted_world(relic, command):
     result = invoke(*command.split(), "--source", relic.gateway)
     assert result.exit_code == 0, result.output
 
 
-def test_restarted_world_accepts_its_manifests_without_the_retired_fields(tmp_path: Path) -> None:
+def test_restarted_world_accepts_its_manifests_without_the_retired_fields(tmp_path):
     """Among them is ``genesis.parameters``, and a genesis is immutable."""
     extract(RELEASE_7 / "world.tar.xz", tmp_path)
     stored = json.loads((tmp_path / "world/world.json").read_text())
@@ -192,7 +184,7 @@ def test_restarted_world_accepts_its_manifests_without_the_retired_fields(tmp_pa
     assert result.exit_code == 0, result.output
 
 
-def test_released_alert_queue_keeps_the_newest_alert_per_subject(tmp_path: Path) -> None:
+def test_released_alert_queue_keeps_the_newest_alert_per_subject(tmp_path):
     """In the stored queue, ``world_stalled`` is pending for the second webhook and its resolution is a dead letter."""
     path = tmp_path / "alerts.sqlite"
     with contextlib.closing(sqlite3.connect(path)) as written:

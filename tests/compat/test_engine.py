@@ -1,7 +1,5 @@
 """The installed wasmtime produces the same results and fuel usage as the version that existing worlds ran on."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

@@ -3,8 +3,6 @@
 `EXECUTION_SEEDS=1000 make compat ARGS='-k test_execution'` runs the first thousand seeds.
 """
 
-from __future__ import annotations
-
 import json
 import select
 import subprocess

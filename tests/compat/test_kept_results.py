@@ -1,7 +1,5 @@
 """The results that a sweep kept under a release stay readable, and are never taken for those of a later version."""
 
-from __future__ import annotations
-
 import importlib
 import json
 import sys
@@ -27,7 +25,7 @@ def results(recording: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 @pytest.mark.parametrize("recording", since(RELEASE_4))
-def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None:
+def test_the_manual_shows_how_to_read_old_and_new_results(results):
     stocks = [row["stock"] for row in json.loads(Path("rows.json").read_text())]
     batch_run(lambda seed: {"stock": 99}, {}, results=results)
     example = (ROOT / "docs/reference/sweeps.md").read_text().split("```python")[-1].partition("```")[0]
@@ -37,9 +35,7 @@ def test_the_manual_shows_how_to_read_old_and_new_results(results: Path) -> None
 
 
 @pytest.mark.parametrize("recording", since(RELEASE_4))
-def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(
-    recording: Path, results: Path, capsys: pytest.CaptureFixture
-) -> None:
+def test_an_upgrade_repeats_every_run_and_keeps_the_old_results(recording, results, capsys):
     messages = ["reused 0 of 4 runs", "reused 4 of 4 runs"]
     if recording == RELEASE_4:
         messages = [

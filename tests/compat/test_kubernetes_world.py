@@ -88,7 +88,7 @@ def endpoint(recording: Recording) -> Iterator[str]:
         yield f"http://127.0.0.1:{port}"
 
 
-def test_the_recordings_hold_the_retired_fields(recording: Recording) -> None:
+def test_the_recordings_hold_the_retired_fields(recording):
     """Otherwise, the tests that open them would show nothing about these fields."""
     extract(RELEASE_7 / "world.tar.xz", recording.folder)
     local = json.loads((recording.folder / "world/world.json").read_text())
@@ -115,9 +115,7 @@ def check_cluster(harness: Harness, recording: Recording) -> None:
 
 
 @pytest.mark.parametrize("deleted", [(), ("Validator", "MembershipKey")], ids=["as-stored", "generated-again"])
-async def test_the_operator_continues_with_the_stored_objects(
-    recording: Recording, deleted: tuple[str, ...], caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_the_operator_continues_with_the_stored_objects(recording, deleted, caplog):
     """Once the patched resources are deleted, only their Secrets have the patches."""
     harness = recording.empty_cluster()
     for (kind, name), obj in recording.objects.items():
@@ -133,9 +131,7 @@ async def test_the_operator_continues_with_the_stored_objects(
 
 @pytest.mark.parametrize(("world", "token"), [("default", "default"), ("exposed", "team")])
 @pytest.mark.parametrize("release", since(RELEASE_8))
-async def test_the_operator_keeps_the_generated_credentials_and_the_pods(
-    release: Path, world: str, token: str, tmp_path: Path
-) -> None:
+async def test_the_operator_keeps_the_generated_credentials_and_the_pods(release, world, token, tmp_path):
     extract(release / "objects.tar.xz", tmp_path)
     stored, harness = json.loads((tmp_path / "objects.json").read_text())[world], Harness()
     objects = {(obj["kind"], "default", obj["metadata"]["name"]): obj for obj in stored["items"]}
@@ -158,7 +154,7 @@ async def test_the_operator_keeps_the_generated_credentials_and_the_pods(
             assert harness.kube.read(kind, name)["metadata"]["uid"] == before["metadata"]["uid"], name
 
 
-async def test_the_operator_restores_the_key_backup(recording: Recording, endpoint: str) -> None:
+async def test_the_operator_restores_the_key_backup(recording, endpoint):
     harness = recording.empty_cluster()
     put_secret(harness, "s3", SECRET["stringData"])
     put_secret(harness, "backup-key", {"key.txt": (recording.folder / "identity.txt").read_text()})
@@ -175,7 +171,7 @@ async def test_the_operator_restores_the_key_backup(recording: Recording, endpoi
     assert harness.events("RestoreWarning") == []
 
 
-async def test_a_local_world_is_restored_from_the_key_backup_alone(recording: Recording, endpoint: str) -> None:
+async def test_a_local_world_is_restored_from_the_key_backup_alone(recording, endpoint):
     folder, world = recording.folder, WorldDir(recording.folder / "restored")
     (folder / "s3.json").write_text(json.dumps(SECRET))
     words = ("-f", folder / "s3.json", "--identity", folder / "identity.txt", "--data", world.folder, "-o", "json")

@@ -54,23 +54,21 @@ class Released:
     ],
     ids=["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"],
 )
-def test_a_released_build_names_its_release_and_its_source(
-    archive: Path, module_id: str, release: str, lacks_fixes: bool
-) -> None:
+def test_a_released_build_names_its_release_and_its_source(archive, module_id, release, lacks_fixes):
     released = Released.read(archive, module_id)
     assert (released.module.built_by, bool(provenance.describe_missing_fixes(release))) == (release, lacks_fixes)
     assert provenance.have_same_source(released.module.code, released.rebuild().code)
     assert not provenance.have_same_source(released.module.code, released.rebuild(b"OTHER = 1\n").code)
 
 
-def test_releases_that_share_an_interpreter_build_identical_modules() -> None:
+def test_releases_that_share_an_interpreter_build_identical_modules():
     """Otherwise ``builtBy`` could not tell whether a module has a fix. A changed rule API needs a new interpreter."""
     released = Released.read(RELEASES[-1] / "tickets.tar.xz", "pond")
     rebuilt = released.rebuild()
     assert (rebuilt.code == released.module.code) == (rebuilt.built_by == released.module.built_by)
 
 
-def test_the_current_build_names_its_interpreter_and_covers_imports_and_parameters() -> None:
+def test_the_current_build_names_its_interpreter_and_covers_imports_and_parameters():
     def build(rates: bytes = b"BASE = 1\n", **parameters: int) -> BuiltModule:
         return build_source({"town.py": RULES, "rates.py": rates}, "town.py", parameters)
 
@@ -91,6 +89,6 @@ def test_the_current_build_names_its_interpreter_and_covers_imports_and_paramete
     ],
     ids=["webassembly", "empty", "without-floats", "with-floats"],
 )
-def test_other_code_is_not_taken_for_a_known_build(code: bytes, release: str) -> None:
+def test_other_code_is_not_taken_for_a_known_build(code, release):
     assert provenance.release_of(code) == release
     assert not provenance.have_same_source(code, code)

@@ -1,7 +1,5 @@
 """A world of version 0.2.0 keeps its tokens, its WorldModule and its private rows under the current code."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -42,7 +40,7 @@ def gateway(unpacked: Path, tokens: dict[str, str]) -> Iterator[str]:
         yield url
 
 
-async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: Path) -> None:
+async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path):
     extract(RELEASE_3 / "protected.tar.xz", tmp_path)
     source = DataDirSource(tmp_path / "world")
     genesis = await source.genesis()
@@ -53,9 +51,7 @@ async def test_data_directory_is_intact_and_replays_to_the_same_root(tmp_path: P
     assert check(tmp_path / "world/nodes/vault-0/data").is_intact
 
 
-def test_module_stays_active_without_another_deployment(
-    unpacked: Path, gateway: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_module_stays_active_without_another_deployment(unpacked, gateway, monkeypatch):
     monkeypatch.setenv("AGENTWORLD_DATA", str(unpacked / "world"))
     monkeypatch.setenv("AGENTWORLD_GATEWAY", gateway)
     run_command("apply", "-f", unpacked / "manifests/world.yaml", "--wait")
@@ -64,9 +60,7 @@ def test_module_stays_active_without_another_deployment(
     assert (module["phase"], module["version"], module["built_by"]) == ("Active", "1.0.0", "0.2.0")
 
 
-async def test_tokens_keep_their_roles_and_players_their_secrets(
-    unpacked: Path, tokens: dict[str, str], gateway: str
-) -> None:
+async def test_tokens_keep_their_roles_and_players_their_secrets(unpacked, tokens, gateway):
     def play(name: str):
         return connect(gateway, agent=name, key=keys.load(unpacked / f"agents/{name}.pem"), token=tokens["players"])
 

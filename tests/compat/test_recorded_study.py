@@ -5,8 +5,6 @@ The record of 0.3.0 has three rounds of examples/models/study.py, including ever
 and its archive includes the script that recorded it.
 """
 
-from __future__ import annotations
-
 import runpy
 import tarfile
 from dataclasses import replace

@@ -3,8 +3,6 @@
 Its bucket has two owners, a refused drill, and only some of the snapshots.
 """
 
-from __future__ import annotations
-
 import json
 import re
 from pathlib import Path

@@ -1,7 +1,5 @@
 """The resources and chart values that were stored under a release are still accepted and mean the same."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import Iterator
 from pathlib import Path
@@ -53,7 +51,7 @@ def schemas(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
-def test_released_examples_are_accepted(release: Path, example: str, tmp_path: Path) -> None:
+def test_released_examples_are_accepted(release, example, tmp_path):
     extract(release / "resources.tar.xz", tmp_path)
     assert read_manifests([tmp_path / "examples" / example]).manifests
 
@@ -68,18 +66,18 @@ def test_released_examples_are_accepted(release: Path, example: str, tmp_path: P
     ],
     ids=["snapshotChunkBytes", "autoRevokeMissingKeys", "parameters", "algorithm"],
 )
-def test_a_stored_field_without_effect_is_ignored(kind: str, plain: dict[str, Any], stored: dict[str, Any]) -> None:
+def test_a_stored_field_without_effect_is_ignored(kind, plain, stored):
     parsed = parse_manifest(resource(kind, "aurora", **plain | stored))
     assert parsed == parse_manifest(resource(kind, "aurora", **plain))
 
 
-def test_a_stored_validator_keeps_its_roles_without_effect() -> None:
+def test_a_stored_validator_keeps_its_roles_without_effect():
     roles = ("validator", "sequencer", "observer", "membership", "delivery")
     assert parse_manifest(resource("Validator", "aurora", world="aurora", roles=[*roles])).spec.roles == roles
 
 
 @pytest.mark.parametrize("kind", FILES)
-def test_crd_fields_keep_their_type_default_and_range(schemas: Path, kind: str) -> None:
+def test_crd_fields_keep_their_type_default_and_range(schemas, kind):
     before, now = yaml.load((schemas / "crds" / FILES[kind]).read_text(), Loader=yaml.CSafeLoader), crd(kind)
     assert now["spec"]["names"] == before["spec"]["names"]
     for old in before["spec"]["versions"]:
@@ -88,7 +86,7 @@ def test_crd_fields_keep_their_type_default_and_range(schemas: Path, kind: str) 
         assert not broken, "\n".join(broken)
 
 
-def test_chart_values_keep_their_type_and_range(schemas: Path) -> None:
+def test_chart_values_keep_their_type_and_range(schemas):
     """Helm stores the values of a release, and `helm upgrade` checks them against the new schema."""
     old, new = (json.loads((place / CHART / "values.schema.json").read_text()) for place in (schemas, ROOT))
     broken = list(breaks(resolved(old, old), resolved(new, new), "values"))

@@ -1,7 +1,5 @@
 """The index of events and rows in a data directory from 0.6.0 on is used as it is, and answers like a scan."""
 
-from __future__ import annotations
-
 from contextlib import closing
 from pathlib import Path
 
@@ -34,7 +32,7 @@ async def check_answers(source: DataDirSource | GatewayClient, history: History)
     assert (await ask_random_questions(0, history, {source: heights}, NAMES, count=30))["complete"]
 
 
-async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_scan_finds(world: Path) -> None:
+async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_scan_finds(world):
     with closing(DataDirSource(world)) as source:
         history = await read_everything(source)
     end = len(history.times)
@@ -52,7 +50,7 @@ async def test_the_index_is_complete_and_narrows_a_search_to_the_blocks_that_a_s
             assert len(listed) < 10 < end // 10  # the index may list a block without a match
 
 
-async def test_the_directory_answers_like_a_scan(world: Path) -> None:
+async def test_the_directory_answers_like_a_scan(world):
     """``test_ticket_world`` asks the restarted node the same questions."""
     with closing(DataDirSource(world)) as source:
         await check_answers(source, await read_everything(source))

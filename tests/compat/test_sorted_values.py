@@ -1,7 +1,5 @@
 """A module of 0.6.0 keeps its sorted dicts and its lists in every protocol version, until it is built again."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import tarfile

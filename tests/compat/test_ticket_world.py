@@ -1,7 +1,5 @@
 """The worlds from 0.3.0 on keep their values, agent keys, bans, tickets and backup under the current code."""
 
-from __future__ import annotations
-
 import json
 import re
 import shutil
@@ -64,9 +62,7 @@ async def check_tuples_order_and_clock(team: GatewayClient) -> None:
     assert max(batch.stopped_ms for batch in batches) >= 15_000, "the recording must have an outage"
 
 
-async def test_data_directory_is_intact_and_replays_with_the_same_report(
-    recording: Path, recorded: dict[str, Any], unpacked: Path
-) -> None:
+async def test_data_directory_is_intact_and_replays_with_the_same_report(recording, recorded, unpacked):
     source = DataDirSource(unpacked / "world")
     genesis = await source.genesis()
     verifier = Verifier(genesis, replay=True, sandbox=WasmSandbox.with_user_cache(), read_parameters=read_parameters)
@@ -80,8 +76,8 @@ async def test_data_directory_is_intact_and_replays_with_the_same_report(
 
 
 async def test_restarted_world_has_its_history_and_accepts_tickets_but_not_old_keys_or_banned_agents(
-    recording: Path, recorded: dict[str, Any], unpacked: Path
-) -> None:
+    recording, recorded, unpacked
+):
     team_token = (unpacked / "world/tokens/team").read_text().strip()
     history = None
     if recording not in (RELEASE_4, RELEASE_5, RELEASE_6):  # the later releases have stored an index
@@ -124,7 +120,7 @@ async def test_restarted_world_has_its_history_and_accepts_tickets_but_not_old_k
                 await check_tuples_order_and_clock(team)
 
 
-def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any], unpacked: Path) -> None:
+def test_bucket_is_verified_and_restored_with_the_keys(recorded, unpacked):
     port, manifests, restored = free_port(), unpacked / "manifests", unpacked / "restored"
     credentials = unpacked / "credentials.json"
     credentials.write_text(json.dumps(SECRET))
@@ -142,7 +138,7 @@ def test_bucket_is_verified_and_restored_with_the_keys(recorded: dict[str, Any],
 
 
 @pytest.mark.parametrize("recording", since(RELEASE_5))
-async def test_pruned_blocks_are_served_from_the_bucket(recorded: dict[str, Any], unpacked: Path) -> None:
+async def test_pruned_blocks_are_served_from_the_bucket(recorded, unpacked):
     port, world, manifest = free_port(), unpacked / "world", unpacked / "manifests/pruning.yaml"
     data = world / "nodes/pond-0/data"
     source = DataDirSource(data)

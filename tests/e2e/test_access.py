@@ -1,7 +1,5 @@
 """TLS and tokens on Kubernetes: turned on, renewed, rotated and revoked under load."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import hashlib
@@ -14,7 +12,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from urllib.parse import urlsplit
 
-import pytest
 import yaml
 
 from agentworld_client import keys
@@ -159,9 +156,7 @@ def assert_traefik_carries_requests_sockets_and_streams(vault: Vault) -> None:
         assert traefik.requests().count(("GET", "/v1/events")) == 1, "the stream was cut"
 
 
-def test_tls_renewal_rotation_and_revocation_under_load(
-    namespace: Namespace, tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_tls_renewal_rotation_and_revocation_under_load(namespace, tmp_path, capsys):
     vault = Vault(namespace, tmp_path)
     vault.issue_certificate()
 

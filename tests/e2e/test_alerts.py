@@ -1,7 +1,5 @@
 """Alerts on Kubernetes: delivery to a real Alertmanager, and redelivery to a webhook after an outage."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -96,7 +94,7 @@ def firing_alerts(ward: RunningWorld) -> set[str]:
     return {alert["labels"]["alertname"] for alert in ward.namespace.cluster.api.read(path)}
 
 
-def test_alertmanager_receives_and_resolves_the_alert_for_an_unresponsive_validator(ward: RunningWorld) -> None:
+def test_alertmanager_receives_and_resolves_the_alert_for_an_unresponsive_validator(ward):
     with ward.frozen("ward-3"):
         ward.wait("an alert", lambda: "reconcile_silent" in firing_alerts(ward))
     ward.wait("its end", lambda: "reconcile_silent" not in firing_alerts(ward))
@@ -108,7 +106,7 @@ def next_redeliveries(ward: RunningWorld) -> dict[str, str]:
     return {row["targetNode"]: row["nextReplayTime"] for row in rows if row["deadLetters"] and "nextReplayTime" in row}
 
 
-def test_dead_letters_are_redelivered_at_the_configured_interval_even_without_the_operator(ward: RunningWorld) -> None:
+def test_dead_letters_are_redelivered_at_the_configured_interval_even_without_the_operator(ward):
     namespace = ward.namespace
     redeliveries: dict[str, str] = {}
 

@@ -7,7 +7,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path
 
 import pytest
 
@@ -17,7 +16,7 @@ from agentworld_client.submit import Agent, submit_all
 from agentworld_operator.resources.status import milliseconds_of
 from tests.dashboard import HIBERNATED, NONE, UNKNOWN, build_queries
 from tests.e2e.api_reader import CommandFailed
-from tests.e2e.kube import Namespace, RunningWorld, world
+from tests.e2e.kube import RunningWorld, world
 from tests.e2e.prometheus import Prometheus, running_prometheus
 from tests.e2e.test_restore import PORT, bucket_spec
 from tests.e2e.test_world import act
@@ -78,7 +77,7 @@ class Dashboard:
         return self.running.namespace.kubectl("exec", pod, "--", "python", "-c", code)
 
 
-def test_dashboard_and_alerts_follow_a_world_through_its_faults(namespace: Namespace, tmp_path: Path) -> None:
+def test_dashboard_and_alerts_follow_a_world_through_its_faults(namespace, tmp_path):
     host, running = namespace.cluster.host_address(), RunningWorld(namespace, "w")
     resources = {"requests": {"cpu": "10m"}, "limits": {"memory": f"{LIMIT_MIB}Mi"}}
     manifest = world(

@@ -1,7 +1,5 @@
 """Restore drills beside a world under load, without NetworkPolicies, followed by a real recovery."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
@@ -77,7 +75,7 @@ def assert_untouched(production: RunningWorld, *, own: list[str], foreign: list[
     assert [NodeStatus.from_json(node).proofs for node in production.nodes().values()] == [()] * 4
 
 
-def test_drills_leave_production_and_its_recovery_untouched(cluster: Cluster, manifests: list[Body]) -> None:
+def test_drills_leave_production_and_its_recovery_untouched(cluster, manifests):
     production, copied, restored = (RunningWorld(Namespace(cluster, name), "harbor") for name in NAMESPACES)
     start(production, manifests)
     own, pods = asyncio.run(act(production.gateway_url())), production.pod_identities()

@@ -7,8 +7,6 @@ E2E_API_SERVER_SECONDS sets the minimum length of the API server outage (the req
 until the validators have committed blocks by rotating the proposer.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -117,9 +115,7 @@ def world_annotations(storm: RunningWorld) -> str:
     return str(storm.namespace.get("aw", storm.name)["metadata"].get("annotations"))
 
 
-def test_killed_or_frozen_leader_causes_no_lost_actions_or_stale_blocks(
-    storm: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_killed_or_frozen_leader_causes_no_lost_actions_or_stale_blocks(storm, capsys):
     with checked_traffic(storm) as traffic:
         victim = storm.leader()[0]
         storm.kill(victim)
@@ -137,9 +133,7 @@ def test_killed_or_frozen_leader_causes_no_lost_actions_or_stale_blocks(
         print(f" goes on {killed:.1f} s after a kill, {frozen:.1f} s after a frozen writer's lease ", end="")
 
 
-def test_leader_is_transferred_by_annotation_and_by_draining_its_node(
-    storm: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_leader_is_transferred_by_annotation_and_by_draining_its_node(storm, capsys):
     cluster = storm.namespace.cluster
     with checked_traffic(storm) as traffic:
         if storm.leader()[0] == "edge":  # an earlier test's fault may have made it the leader
@@ -162,7 +156,7 @@ def test_leader_is_transferred_by_annotation_and_by_draining_its_node(
         print(f" {transferred:.1f} s without a block for the annotation, {drained:.1f} s for the drain ", end="")
 
 
-def test_world_survives_a_power_loss_of_the_leaders_node(storm: RunningWorld) -> None:
+def test_world_survives_a_power_loss_of_the_leaders_node(storm):
     cluster = storm.namespace.cluster
     with checked_traffic(storm) as traffic:
         transfer_lease(storm, "edge")
@@ -179,7 +173,7 @@ def test_world_survives_a_power_loss_of_the_leaders_node(storm: RunningWorld) ->
         storm.wait("it is back", lambda: in_sync(storm.node("edge")))
 
 
-def test_rollout_keeps_a_validator_on_a_cordoned_node_until_it_is_uncordoned(storm: RunningWorld) -> None:
+def test_rollout_keeps_a_validator_on_a_cordoned_node_until_it_is_uncordoned(storm):
     namespace, before = storm.namespace, storm.pod_identities()
 
     def progress() -> dict[str, str]:
@@ -196,7 +190,7 @@ def test_rollout_keeps_a_validator_on_a_cordoned_node_until_it_is_uncordoned(sto
         assert storm.pod_identities()["edge"] != before["edge"]
 
 
-def test_rollout_completes_after_a_node_is_drained_or_temporarily_lost(storm: RunningWorld) -> None:
+def test_rollout_completes_after_a_node_is_drained_or_temporarily_lost(storm):
     cluster = storm.namespace.cluster
 
     def replaced_pods(before: dict[str, tuple[str, int]]) -> list[str]:
@@ -230,7 +224,7 @@ def test_rollout_completes_after_a_node_is_drained_or_temporarily_lost(storm: Ru
         storm.wait("all pods are replaced", lambda: is_over(before), seconds=2 * TIMEOUT_SECONDS)
 
 
-def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm: RunningWorld) -> None:
+def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm):
     lease = f"{storm.name}-sequencer"
 
     def edit(**spec: object) -> None:
@@ -257,9 +251,7 @@ def test_manually_edited_or_deleted_lease_is_reported_and_repaired(storm: Runnin
     storm.wait("no complaint is left", lambda: not storm.namespace.is_true("aw", "storm", "Degraded"))
 
 
-def test_validators_rotate_the_proposer_during_an_api_server_outage(
-    storm: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_validators_rotate_the_proposer_during_an_api_server_outage(storm, capsys):
     cluster, url = storm.namespace.cluster, storm.urls()[storm.leader()[0]]
     began = time.monotonic()
 

@@ -3,15 +3,12 @@
 The tests share one town, and each leaves it with the original rules. ``pytest -s`` prints the time that changes take.
 """
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import aclosing
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -77,7 +74,7 @@ def restart_counts(town: Town) -> dict[str, int]:
     }
 
 
-def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
+def test_one_apply_starts_a_town_with_rules_and_agents(town):
     town.wait("agents have worked a field", lambda: bool(town.read("rows", "looks", "map", "field/")))
     status = town.module()
     row = town.namespace.kubectl("get", "worldmodule", "town", "--no-headers").split()
@@ -85,7 +82,7 @@ def test_one_apply_starts_a_town_with_rules_and_agents(town: Town) -> None:
     assert status["builtBy"] == provenance.CURRENT_RELEASE
 
 
-def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town: Town, tmp_path: Path) -> None:
+def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town, tmp_path):
     rules = tmp_path / "town.py"
     rules.write_text((town.repository / RULES).read_text().replace(HARVEST, f"breakpoint()\n    {HARVEST}"))
     start = town.read("tip").height
@@ -98,7 +95,7 @@ def test_recorded_action_stops_at_a_breakpoint_through_the_plugin(town: Town, tm
     assert "the same as recorded" in shown
 
 
-def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network(town: Town) -> None:
+def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network(town):
     async def refusal_code(url: str, **credentials: str) -> str:
         async with GatewayClient(url, **credentials) as client:
             with pytest.raises(AgentWorldError) as refusal:
@@ -110,7 +107,7 @@ def test_town_refuses_clients_without_tls_or_a_token_and_closes_its_peer_network
     assert town.status["access"]["peers"] == "Members"
 
 
-def test_edit_changes_a_rule_under_load_and_revert_restores_it_with_the_current_state(town: Town) -> None:
+def test_edit_changes_a_rule_under_load_and_revert_restores_it_with_the_current_state(town):
     original, pods = town.module(), restart_counts(town)
     with town.under_load() as traffic:
         town.set_harvest(3)
@@ -131,7 +128,7 @@ def test_edit_changes_a_rule_under_load_and_revert_restores_it_with_the_current_
     assert restart_counts(town) == pods
 
 
-def test_broken_edit_is_refused_with_its_line_and_the_rules_stay_active(town: Town) -> None:
+def test_broken_edit_is_refused_with_its_line_and_the_rules_stay_active(town):
     town.wait("the nodes report on town", lambda: bool(town.namespace.condition("worldmodule", "town", "Degraded")))
     original = town.module()
     line = town.set_harvest("3 3")
@@ -179,7 +176,7 @@ def kill_operator_after(town: Town, wait_for_step: Callable[[], object]) -> None
 
 
 @pytest.mark.long
-def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_step(town: Town) -> None:
+def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_step(town):
     proposals, start = count_proposals(town), town.read("tip").height + 1
     record = town.namespace.get("secret", "town.module.town")["metadata"]
 
@@ -201,7 +198,7 @@ def test_deployment_needs_one_proposal_although_the_operator_is_killed_at_each_s
     town.wait_module()
 
 
-def test_new_agent_pod_controls_the_same_agents(town: Town) -> None:
+def test_new_agent_pod_controls_the_same_agents(town):
     public_key = town.read("value", "agent/alma")["public_key"]
     town.namespace.kubectl("delete", "pod", "-l", FOLK)
     town.wait("the agents are back", lambda: "40 people live" in town.namespace.kubectl("logs", "-l", FOLK))
@@ -209,7 +206,7 @@ def test_new_agent_pod_controls_the_same_agents(town: Town) -> None:
     assert town.read("value", "agent/alma")["public_key"] == public_key
 
 
-def test_deleting_the_resource_deactivates_the_module_and_keeps_its_data(town: Town) -> None:
+def test_deleting_the_resource_deactivates_the_module_and_keeps_its_data(town):
     assert town.harvest("before-deletion") == 1
     town.namespace.kubectl("delete", "worldmodule", "town")
     town.wait("the module is inactive", lambda: "town" not in town.read("description")["modules"])
@@ -218,7 +215,7 @@ def test_deleting_the_resource_deactivates_the_module_and_keeps_its_data(town: T
     assert town.goods("before-deletion") == 1
 
 
-def test_same_commit_restores_the_town_after_its_namespace_is_deleted(town: BackedUpTown) -> None:
+def test_same_commit_restores_the_town_after_its_namespace_is_deleted(town):
     namespace = town.namespace
     assert town.harvest("before-loss") == 1
     genesis_hash, module, alma = town.status["genesisHash"], town.module(), town.read("value", "agent/alma")
@@ -243,7 +240,7 @@ def test_same_commit_restores_the_town_after_its_namespace_is_deleted(town: Back
 
 
 @pytest.mark.long
-def test_parameter_change_waits_for_manual_approval(town: Town) -> None:
+def test_parameter_change_waits_for_manual_approval(town):
     version = town.module()["version"]
     town.edit(MODULES, "TAX: 20\n  approval: Automatic", "TAX: 50\n  approval: Manual")
     ready = partial(town.namespace.condition, "worldmodule", "town", "Ready")

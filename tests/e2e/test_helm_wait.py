@@ -1,7 +1,5 @@
 """``helm --wait`` on a chart with a World. Nothing here polls: each change must be complete when Helm returns."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
@@ -36,7 +34,7 @@ def resource(kind: str, name: str, **spec: object) -> Body:
 
 
 @pytest.mark.long  # tests/unit/operator/test_deployment_status.py checks the conditions that Helm waits for
-def test_helm_waits_for_each_change_and_fails_on_a_bad_image(namespace: Namespace, tmp_path: Path) -> None:
+def test_helm_waits_for_each_change_and_fails_on_a_bad_image(namespace, tmp_path):
     requests = {"cpu": "10m"}
     pods = {"replicas": 1, "template": {"resources": {"requests": requests}}}
     manifest = world("pond", validators=pods, gateway=pods)

@@ -1,7 +1,5 @@
 """The operator makes no API writes for an idle world."""
 
-from __future__ import annotations
-
 import os
 import threading
 
@@ -25,7 +23,7 @@ def versions(namespace: Namespace) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_idle_world_causes_no_api_writes(namespace: Namespace) -> None:
+def test_idle_world_causes_no_api_writes(namespace):
     namespace.apply(world("still", validators={"replicas": 1}))
     still = RunningWorld(namespace, "still")
     still.wait_ready()

@@ -4,8 +4,6 @@ E2E_ROTATIONS sets how often every validator key is rotated under traffic. The r
 minutes.
 """
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import os
@@ -23,7 +21,7 @@ from agentworld_core.manifests.resources import API_VERSION
 from agentworld_core.messages import Revocation
 from agentworld_core.signing import Ed25519Signer, add_signature
 from agentworld_util.clock import unix_ms
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, metrics, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, RunningWorld, metrics, wait_until, world
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import Traffic, assert_each_once
 
@@ -50,7 +48,7 @@ def active_key_id(aurora: RunningWorld, key: str = KEY) -> str:
     return str(aurora.namespace.status("awk", key).get("activeKeyId") or "")
 
 
-def test_an_agent_key_is_replaced_and_then_banned(aurora: RunningWorld) -> None:
+def test_an_agent_key_is_replaced_and_then_banned(aurora):
     url, namespace = aurora.gateway_url(), aurora.namespace
     old, new = keys.generate(), keys.generate()
     agent_id = f"agent-{old.key_id[:12]}"
@@ -130,9 +128,7 @@ async def measure_propagation(urls: Sequence[str], governance: Ed25519Signer) ->
 
 
 @pytest.mark.long
-def test_revocation_submitted_to_one_node_reaches_all_others(
-    aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_revocation_submitted_to_one_node_reaches_all_others(aurora, capsys):
     urls = list(aurora.urls(gateways=True).values())
     took = sorted(asyncio.run(measure_propagation(urls, governance_key(aurora))))
     assert len(took) == REVOCATIONS
@@ -169,9 +165,7 @@ def refused_votes(aurora: RunningWorld) -> dict[str, float]:
 
 
 @pytest.mark.long
-def test_all_validator_keys_are_rotated_repeatedly_without_a_failed_action_or_vote(
-    aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_all_validator_keys_are_rotated_repeatedly_without_a_failed_action_or_vote(aurora, capsys):
     aurora.wait_ready()
     pods, refused = aurora.pod_identities(), refused_votes(aurora)
     left = dict.fromkeys(aurora.validators(), ROTATIONS)
@@ -225,7 +219,7 @@ STEPS: dict[str, Callable[[RunningWorld, int], Any]] = {
 @pytest.mark.parametrize(
     "step", [step if step == "directory submitted" else pytest.param(step, marks=pytest.mark.long) for step in STEPS]
 )
-def test_rotation_completes_when_the_operator_is_killed_at_any_step(aurora: RunningWorld, step: str) -> None:
+def test_rotation_completes_when_the_operator_is_killed_at_any_step(aurora, step):
     generations = [row["generation"] for row in aurora.namespace.status("awk", KEY).get("keys", [])]
     old, requested = rotate(aurora)
     generation = max(
@@ -241,7 +235,7 @@ def test_rotation_completes_when_the_operator_is_killed_at_any_step(aurora: Runn
     asyncio.run(act(aurora.gateway_url()))
 
 
-def test_invalid_user_supplied_key_is_reported_with_the_name_of_its_secret(namespace: Namespace) -> None:
+def test_invalid_user_supplied_key_is_reported_with_the_name_of_its_secret(namespace):
     secret = {
         "apiVersion": "v1",
         "kind": "Secret",

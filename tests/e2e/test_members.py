@@ -4,8 +4,6 @@
 a long history.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -39,7 +37,7 @@ BLOCKS = int(os.environ.get("E2E_BLOCKS", "600"))
 
 
 @pytest.mark.long
-def test_user_created_validator_joins_and_leaves_the_directory(aurora: RunningWorld) -> None:
+def test_user_created_validator_joins_and_leaves_the_directory(aurora):
     namespace = aurora.namespace
     hand = {
         "apiVersion": "agentworld.dev/v1alpha1",
@@ -59,7 +57,7 @@ def test_user_created_validator_joins_and_leaves_the_directory(aurora: RunningWo
 
 
 @pytest.mark.long
-def test_storage_only_validator_holds_the_blocks_without_joining_the_directory(aurora: RunningWorld) -> None:
+def test_storage_only_validator_holds_the_blocks_without_joining_the_directory(aurora):
     namespace, epoch = aurora.namespace, aurora.status["directory"]["epoch"]
     store = {
         "apiVersion": "agentworld.dev/v1alpha1",
@@ -91,9 +89,7 @@ async def grow(url: str, height: int) -> None:
 
 
 @pytest.mark.long
-def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(
-    namespace: Namespace, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_fifth_validator_of_a_long_world_starts_from_a_snapshot_and_votes(namespace, capsys):
     # Build the chain with one validator, which is several times faster than four that share this machine's CPUs.
     pace = {"blockInterval": "10ms", "maxActions": 1}
     namespace.apply(world("long", validators={"replicas": 1}, gateway={"replicas": 0}, consensus=pace))
@@ -185,9 +181,7 @@ def missing_signatures(aurora: RunningWorld) -> str:
 
 
 @pytest.mark.long
-def test_two_of_three_offline_governance_keys_sign_genesis_directory_and_revocation(
-    namespace: Namespace, tmp_path: Path
-) -> None:
+def test_two_of_three_offline_governance_keys_sign_genesis_directory_and_revocation(namespace, tmp_path):
     holders, names = KeyHolders(namespace, tmp_path), ("ada", "bob", "eve")
     governance = {"keys": list(names), "threshold": 2}
     members = [governance_key(name, holders.key(name).public_key) for name in names]

@@ -1,7 +1,5 @@
 """WebAssembly modules on Kubernetes: loading from the genesis, and an upgrade under traffic."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 from pathlib import Path
@@ -41,7 +39,7 @@ async def add(url: str) -> list[str]:
         return await commit(client, actions)
 
 
-def test_genesis_module_runs_and_is_upgraded_under_traffic(aurora: RunningWorld, tmp_path: Path) -> None:
+def test_genesis_module_runs_and_is_upgraded_under_traffic(aurora, tmp_path):
     signer = governance_key(aurora, tmp_path)
     url = aurora.gateway_url()
     with Traffic(url) as traffic:

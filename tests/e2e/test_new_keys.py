@@ -1,7 +1,5 @@
 """A world that has lost a validator with its keys, and thereby its quorum, is restored with new keys."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from pathlib import Path
@@ -9,7 +7,7 @@ from pathlib import Path
 import pyrage
 import pytest
 
-from tests.e2e.kube import Cluster, Namespace, RunningWorld, world
+from tests.e2e.kube import Cluster, RunningWorld, world
 from tests.e2e.test_restore import PORT, bucket_spec
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import assert_each_once
@@ -43,7 +41,7 @@ def lose_second_validator(aurora: RunningWorld) -> None:
     namespace.patch("aw", "aurora", {"paused": None})
 
 
-def test_halted_world_without_its_keys_is_restored_with_new_ones(namespace: Namespace, bucket_host: str) -> None:
+def test_halted_world_without_its_keys_is_restored_with_new_ones(namespace, bucket_host):
     aurora, validators = RunningWorld(namespace, "aurora"), {"replicas": 1}
     namespace.apply(world("aurora", validators=validators))
     aurora.wait_ready()

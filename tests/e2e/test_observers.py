@@ -1,7 +1,5 @@
 """Observing a world from outside the cluster with an admitted identity, and volume loss."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess
@@ -46,9 +44,7 @@ def shows_head(world: RunningWorld, url: str, identity: Path) -> bool:
 
 
 @pytest.mark.long
-def test_outside_observer_sees_the_head_and_a_validator_recovers_from_volume_loss(
-    aurora: RunningWorld, tmp_path: Path
-) -> None:
+def test_outside_observer_sees_the_head_and_a_validator_recovers_from_volume_loss(aurora, tmp_path):
     namespace, url = aurora.namespace, aurora.gateway_url()
     service = {"type": "NodePort", "loadBalancerEndsTls": True}  # this test's clients use plain HTTP
     key, identity = keys.generate(), tmp_path / "observer.pem"

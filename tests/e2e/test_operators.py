@@ -1,7 +1,5 @@
 """Operator failover and chart upgrades do not disturb a running world."""
 
-from __future__ import annotations
-
 import signal
 from collections.abc import Iterator
 
@@ -28,7 +26,7 @@ def leader(pair: RunningWorld) -> str:
     return next((name for name in names if name in holder), "")
 
 
-def test_operator_failover_and_chart_upgrade_restart_no_pods_and_fail_no_actions(pair: RunningWorld) -> None:
+def test_operator_failover_and_chart_upgrade_restart_no_pods_and_fail_no_actions(pair):
     cluster = pair.namespace.cluster
     with checked_traffic(pair) as traffic:
         frozen = leader(pair)

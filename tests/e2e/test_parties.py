@@ -4,8 +4,6 @@ E2E_AWAY_SECONDS sets the duration of a party's absence, and E2E_EARLIER=/other/
 checkout. For example: `E2E_AWAY_SECONDS=3600 make e2e LONG=1 ARGS='-k long_absence'`.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -187,7 +185,7 @@ def shared(namespace: Namespace, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
     namespace.kubectl("delete", "service", f"{NAME}-0-p2p", "--ignore-not-found")
 
 
-def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal(shared: SharedWorld) -> None:
+def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal(shared):
     (ada, bo, cy, di), namespace = shared.hosts, shared.namespace
     shared.found()
     pods = shared.own.pod_identities()
@@ -216,7 +214,7 @@ def test_world_as_a_party_founds_rotates_its_key_and_signs_admission_and_removal
 
 
 @pytest.mark.long
-def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(shared: SharedWorld) -> None:
+def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(shared):
     (ada, bo, cy, _), namespace, pod = shared.hosts, shared.namespace, f"{NAME}-0"
     namespace.cluster.build_images("second", "node")
     shared.found()
@@ -246,7 +244,7 @@ def test_party_is_rolled_or_drainable_only_while_the_quorum_does_not_need_it(sha
 
 @pytest.mark.long
 @pytest.mark.timeout(3600 + AWAY_SECONDS)
-def test_shared_world_survives_equivocation_upgrades_of_all_parties_and_a_long_absence(shared: SharedWorld) -> None:
+def test_shared_world_survives_equivocation_upgrades_of_all_parties_and_a_long_absence(shared):
     ada, bo, cy, di = shared.hosts
     shared.namespace.cluster.build_images("second", "node")
     for host in shared.hosts:

@@ -1,7 +1,5 @@
 """The production World of the manual runs as the page shows it, rotates its keys, and comes back from its bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import ssl
@@ -70,7 +68,7 @@ def rotate_all_keys(running: RunningWorld) -> None:
     )
 
 
-def test_production_world_runs_rotates_and_is_restored(namespace: Namespace, tmp_path: Path) -> None:
+def test_production_world_runs_rotates_and_is_restored(namespace, tmp_path):
     identity, host = pyrage.x25519.Identity.generate(), namespace.cluster.host_address()
     manifest = readme.code_block("Create the World", "yaml", page=PAGE)
     assert len(manifest[manifest.index("spec:") :].splitlines()) <= 12

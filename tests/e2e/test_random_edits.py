@@ -4,8 +4,6 @@ E2E_EDITS_SEED sets the first seed, which is random by default. E2E_EDITS_MINUTE
 the next seed and a World of its own. A seed repeats the steps but not their timing, so a failure may need several runs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
@@ -17,7 +15,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.e2e.kube import Cluster, Namespace
+from tests.e2e.kube import Namespace
 from tests.e2e.real_plane import OutsideOracles, RealCluster
 from tests.e2e.test_world import act, verify
 from tests.e2e.traffic import Traffic, assert_each_once
@@ -112,9 +110,7 @@ def run_sequence(run: Run, seed: int, *, until: float) -> None:
 
 
 @pytest.mark.timeout(SECONDS + 4 * CONVERGE_SECONDS)
-def test_random_edits_under_load_converge_and_lose_no_action(
-    cluster: Cluster, tmp_path: Path, pytestconfig: pytest.Config
-) -> None:
+def test_random_edits_under_load_converge_and_lose_no_action(cluster, tmp_path, pytestconfig):
     if cluster.provider != "local":
         pytest.skip("only the local provider lets the load reach a Service directly; run `make long` as root")
     # The fixture capsys would hold back the edits even with `pytest -s`.
@@ -143,7 +139,7 @@ def test_random_edits_under_load_converge_and_lose_no_action(
     assert not failures, "\n".join(failures)
 
 
-def test_patches_of_generated_resources_survive_deletion_and_adoption(namespace: Namespace, tmp_path: Path) -> None:
+def test_patches_of_generated_resources_survive_deletion_and_adoption(namespace, tmp_path):
     """The API server's defaults, validation rules and field managers must let the operator bring every edit back."""
     run = Run(namespace, tmp_path, 0)
     user, plane = run.user, run.plane
@@ -185,7 +181,7 @@ def test_patches_of_generated_resources_survive_deletion_and_adoption(namespace:
     run.check(acknowledged)
 
 
-def test_the_commands_for_offline_key_holders_work_as_pasted(namespace: Namespace, tmp_path: Path) -> None:
+def test_the_commands_for_offline_key_holders_work_as_pasted(namespace, tmp_path):
     run = Run(namespace, tmp_path, 0)
     run.start(1)
     asyncio.run(run_step(run.user, ("go-offline", 0)))

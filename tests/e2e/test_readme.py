@@ -3,8 +3,6 @@
 The section "Install the operator" runs in ``Cluster.start``: every end-to-end test uses the operator that it installs.
 """
 
-from __future__ import annotations
-
 import asyncio
 import re
 from collections.abc import Callable, Iterator
@@ -117,7 +115,7 @@ def assert_strangers_stay_out(aurora: RunningWorld) -> None:
     own.cluster.kubectl("delete", "namespace", other.name, "--wait=false")
 
 
-def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace: Namespace) -> None:
+def test_readme_commands_create_a_world_deploy_rules_and_rotate_and_revoke_a_key(namespace):
     aurora = RunningWorld(namespace, "aurora")
     link = run_commands(namespace, "Create a world").splitlines()[-1]
     assert namespace.is_true("world", "aurora", "Ready")
@@ -168,7 +166,7 @@ def unrestricted(aurora: RunningWorld) -> Iterator[Namespace]:
 
 
 @pytest.mark.timeout(1200)
-def test_readme_commands_replay_a_dead_letter(aurora: RunningWorld, unrestricted: Namespace) -> None:
+def test_readme_commands_replay_a_dead_letter(aurora, unrestricted):
     namespace, heading = unrestricted, "Replay an undelivered alert"
     load_alertmanager(namespace.cluster)
 

@@ -1,12 +1,9 @@
 """Disaster recovery: a World is restored on a new cluster from its bucket alone, at a chosen height."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from functools import partial
 from operator import attrgetter
-from pathlib import Path
 from typing import Any
 
 import pyrage
@@ -45,7 +42,7 @@ def manifest(bucket: Body, recipient: str, **spec: Any) -> Body:
     return world("harbor", validators={"replicas": 4}, storage=storage, backup=backup, **spec)
 
 
-def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed: Cluster, tmp_path: Path) -> None:
+def test_world_is_restored_from_its_bucket_after_the_cluster_is_lost(doomed, tmp_path):
     identity, harbor = pyrage.x25519.Identity.generate(), Namespace(doomed, "harbor")
     recipient, running = str(identity.to_public()), RunningWorld(harbor, "harbor")
 

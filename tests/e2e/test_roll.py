@@ -1,7 +1,5 @@
 """Rolling updates under traffic: pods are replaced one at a time, and no action fails."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import Iterator
@@ -15,7 +13,6 @@ from tests.e2e.kube import (
     TIMEOUT_SECONDS,
     Body,
     Cluster,
-    Namespace,
     RunningWorld,
     four_validators,
     own_container,
@@ -55,7 +52,7 @@ async def longest_block_gap(url: str, after: int) -> float:
     return max(later - earlier for earlier, later in itertools.pairwise(times)) / 1000
 
 
-def test_new_resource_requests_replace_one_pod_at_a_time_and_fail_no_action(aurora: RunningWorld) -> None:
+def test_new_resource_requests_replace_one_pod_at_a_time_and_fail_no_action(aurora):
     namespace, before, counts = aurora.namespace, uids(aurora), set[int]()
 
     def list_pods() -> list[Body]:
@@ -75,9 +72,7 @@ def test_new_resource_requests_replace_one_pod_at_a_time_and_fail_no_action(auro
 
 
 @pytest.mark.long
-def test_image_resource_identity_and_port_changes_roll_out_without_failed_actions(
-    tide: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_image_resource_identity_and_port_changes_roll_out_without_failed_actions(tide, capsys):
     namespace, took, identity = tide.namespace, list[float](), generate()
     namespace.cluster.build_images("second", "node")
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "mine"}}
@@ -111,7 +106,7 @@ def test_image_resource_identity_and_port_changes_roll_out_without_failed_action
 
 
 @pytest.mark.long
-def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_step(tide: RunningWorld) -> None:
+def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_step(tide):
     namespace = tide.namespace
     with checked_traffic(tide) as traffic:
         before = uids(tide)
@@ -128,7 +123,7 @@ def test_rollout_and_scale_down_complete_when_the_operator_is_killed_at_each_ste
 
 
 @pytest.mark.long
-def test_bad_image_does_not_replace_the_only_validator_when_the_pod_quota_is_full(namespace: Namespace) -> None:
+def test_bad_image_does_not_replace_the_only_validator_when_the_pod_quota_is_full(namespace):
     quota = {"apiVersion": "v1", "kind": "ResourceQuota", "metadata": {"name": "full"}, "spec": {"hard": {"pods": "2"}}}
     namespace.apply(quota, world("pond", validators={"replicas": 1}))
     pond = RunningWorld(namespace, "pond")

@@ -1,19 +1,17 @@
 """A drained validator leaves its local volume after the default five minutes, although one machine has no room."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
 
-from tests.e2e.kube import Namespace, RunningWorld, world
+from tests.e2e.kube import RunningWorld, world
 from tests.e2e.test_faults import DRAIN, EDGE, TAINT
 from tests.e2e.test_world import act
 
 pytestmark = [pytest.mark.long, pytest.mark.timeout(1200)]
 
 
-def test_drained_validator_moves_beside_a_full_machine(namespace: Namespace) -> None:
+def test_drained_validator_moves_beside_a_full_machine(namespace):
     cluster, drift = namespace.cluster, RunningWorld(namespace, "drift")
     cluster.tool("up", "--nodes", "2")
     cluster.kubectl("taint", "node", "node2", f"{TAINT}=yes:NoSchedule", "--overwrite")

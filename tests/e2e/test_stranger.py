@@ -1,7 +1,5 @@
 """A client without credentials gets nothing from the pods of a World, even where no NetworkPolicy stops it."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import signal
@@ -50,7 +48,7 @@ def is_open(address: Address) -> bool:
     return False
 
 
-def test_a_stranger_gets_nothing_from_any_port_of_a_default_world(aurora: RunningWorld) -> None:
+def test_a_stranger_gets_nothing_from_any_port_of_a_default_world(aurora):
     aurora.wait_ready()
     pods = aurora.namespace.find("pods", f"agentworld.dev/world={aurora.name}")
     pods = [pod for pod in pods if pod["status"]["phase"] == "Running" and "deletionTimestamp" not in pod["metadata"]]

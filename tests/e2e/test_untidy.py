@@ -1,11 +1,9 @@
 """The cluster of the end-to-end tests is as untidy as untidy.yaml says."""
 
-from __future__ import annotations
-
-from tests.e2e.kube import FULL_MACHINE, IMAGES, REWRITTEN_MEMORY, SIDECAR, Cluster, RunningWorld, mirrored, wait_until
+from tests.e2e.kube import FULL_MACHINE, IMAGES, REWRITTEN_MEMORY, SIDECAR, mirrored, wait_until
 
 
-def test_admission_has_changed_the_pods_of_the_operator_and_the_nodes(aurora: RunningWorld) -> None:
+def test_admission_has_changed_the_pods_of_the_operator_and_the_nodes(aurora):
     nodes = aurora.namespace.find("pods", "app.kubernetes.io/component in (validator,gateway)")
     for target, pods in (("node", nodes), ("operator", aurora.namespace.cluster.operator_pods())):
         assert pods
@@ -16,7 +14,7 @@ def test_admission_has_changed_the_pods_of_the_operator_and_the_nodes(aurora: Ru
             assert own["resources"]["requests"]["memory"] == REWRITTEN_MEMORY
 
 
-def test_the_scheduler_finds_no_room_on_a_healthy_machine(cluster: Cluster) -> None:
+def test_the_scheduler_finds_no_room_on_a_healthy_machine(cluster):
     container = {"name": "any", "image": "localhost/none", "resources": {"requests": {"memory": "2Mi"}}}
     spec = {"nodeSelector": {"kubernetes.io/hostname": FULL_MACHINE}, "containers": [container]}
     pod = {"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "too-large", "namespace": "default"}, "spec": spec}

@@ -1,7 +1,5 @@
 """Upgrade the chart from the previous release while a World is under load, and from an older one with a stop."""
 
-from __future__ import annotations
-
 import json
 import shutil
 import subprocess
@@ -143,8 +141,8 @@ def wait_for_current_image(town: RunningWorld) -> None:
 
 @pytest.mark.parametrize("commit", [PREVIOUS_RELEASE])
 def test_running_town_gets_the_new_release_and_protocol_without_downtime_or_loss_and_restores_afterward(
-    released_town: BackedUpTown, release: Path, tmp_path: Path
-) -> None:
+    released_town, release, tmp_path
+):
     town, namespace = released_town, released_town.namespace
     genesis_hash, old_pods, module = town.status["genesisHash"], uids(town), town.module()["version"]
     ticket = print_ticket(town, release, tmp_path)
@@ -184,9 +182,7 @@ def test_running_town_gets_the_new_release_and_protocol_without_downtime_or_loss
 
 
 @pytest.mark.parametrize("commit", [UNSUPPORTED_RELEASE])
-def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes_with_its_data(
-    released_town: BackedUpTown,
-) -> None:
+def test_town_of_an_older_release_keeps_running_until_it_is_hibernated_and_wakes_with_its_data(released_town):
     town, namespace = released_town, released_town.namespace
     town.wait("all validators vote", lambda: town.status["validators"].get("summary") == "4/4")
     genesis_hash, old_pods, module = town.status["genesisHash"], node_pods(town), town.module()["version"]

@@ -1,7 +1,5 @@
 """The lifecycle of a World: creation, commits, verification, pod failures, scaling and deletion."""
 
-from __future__ import annotations
-
 import asyncio
 import shlex
 import tempfile
@@ -17,7 +15,7 @@ from agentworld_client.submit import Agent
 from agentworld_sandbox import WasmSandbox
 from tests.e2e.api_reader import CommandFailed
 from tests.e2e.copies import restore_objects, wait_until_pods_are_held_back
-from tests.e2e.kube import TIMEOUT_SECONDS, Namespace, RunningWorld, in_sync, wait_until, world
+from tests.e2e.kube import TIMEOUT_SECONDS, RunningWorld, in_sync, wait_until, world
 from tests.e2e.power_loss import assert_power_loss_raises_a_lasting_alert, prepare_second_node
 from tests.e2e.traffic import assert_each_once, commit
 
@@ -57,7 +55,7 @@ def shown_height(running: RunningWorld) -> int:
     return int(running.status.get("head", {}).get("height", 0))
 
 
-def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: RunningWorld) -> None:
+def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora):
     namespace = aurora.namespace
     with aurora.gateway() as url:
         asyncio.run(act(url, 50))
@@ -77,14 +75,12 @@ def test_minimal_manifest_yields_a_ready_world_that_a_client_can_verify(aurora: 
     )
 
 
-def test_a_node_does_not_compile_the_standard_library_at_each_start(aurora: RunningWorld) -> None:
+def test_a_node_does_not_compile_the_standard_library_at_each_start(aurora):
     program = "import asyncio, os; print(os.path.isfile(asyncio.__spec__.cached))"
     assert aurora.namespace.kubectl("exec", "aurora-0", "--", "python", "-c", program).strip() == "True"
 
 
-def test_commits_resume_in_a_higher_term_after_the_leader_is_killed(
-    aurora: RunningWorld, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_commits_resume_in_a_higher_term_after_the_leader_is_killed(aurora, capsys):
     url, (leader, term) = aurora.gateway_url(), aurora.leader()
     asyncio.run(act(url))
     aurora.kill(leader)
@@ -100,7 +96,7 @@ def test_commits_resume_in_a_higher_term_after_the_leader_is_killed(
     asyncio.run(verify(url))
 
 
-def test_world_recovers_its_head_after_all_pods_are_deleted_at_once(aurora: RunningWorld) -> None:
+def test_world_recovers_its_head_after_all_pods_are_deleted_at_once(aurora):
     url = aurora.gateway_url()
     acknowledged = asyncio.run(act(url, 30))
     before = asyncio.run(verify(url))
@@ -128,7 +124,7 @@ async def height_at(url: str) -> int:
     return 0 if head is None else head.height
 
 
-def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: RunningWorld) -> None:
+def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora):
     namespace = aurora.namespace
     epoch = aurora.status["directory"]["epoch"]
     namespace.kubectl("scale", "aw/aurora", "--replicas=5")
@@ -147,7 +143,7 @@ def test_scaling_up_adds_a_voting_validator_and_scaling_down_removes_it(aurora: 
 
 @pytest.mark.long  # it waits minutes for the alert; tests/chart/test_outages.py checks a recording of the same outage
 @pytest.mark.timeout(1500)
-def test_world_alerts_without_power_and_recovers_with_its_actions(namespace: Namespace, tmp_path: Path) -> None:
+def test_world_alerts_without_power_and_recovers_with_its_actions(namespace, tmp_path):
     if namespace.cluster.provider != "local":
         pytest.skip("only the local provider can cut a node's power; run `make long` as root")
     template = prepare_second_node(namespace.cluster)
@@ -160,7 +156,7 @@ def test_world_alerts_without_power_and_recovers_with_its_actions(namespace: Nam
     assert_each_once(edge.gateway_url(), acknowledged)
 
 
-def test_copied_pods_wait_for_the_operator(aurora: RunningWorld, namespace: Namespace) -> None:
+def test_copied_pods_wait_for_the_operator(aurora, namespace):
     original = aurora.namespace
     validator = original.find("pvc,pods", "agentworld.dev/validator=aurora-0")
     gateway = original.find("pods", "app.kubernetes.io/component=gateway")[0]
@@ -168,7 +164,7 @@ def test_copied_pods_wait_for_the_operator(aurora: RunningWorld, namespace: Name
     wait_until_pods_are_held_back(namespace)
 
 
-def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace: Namespace) -> None:
+def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace):
     pods = {"validators": {"replicas": 1}}
     manifest = world("brief", **pods)
     brief = RunningWorld(namespace, "brief")
@@ -208,7 +204,7 @@ def test_world_can_be_deleted_adopted_and_removed_with_its_data(namespace: Names
     wait_until("volumes and keys are gone", lambda: not namespace.find("pvc,secrets"), explain=namespace.explain)
 
 
-def test_worlds_that_cannot_start_report_the_cause_and_do_not_affect_others(aurora: RunningWorld) -> None:
+def test_worlds_that_cannot_start_report_the_cause_and_do_not_affect_others(aurora):
     namespace = aurora.namespace
     with pytest.raises(CommandFailed, match="cannot be changed"):
         namespace.patch("aw", "aurora", {"worldId": "borealis"})
@@ -230,7 +226,7 @@ def test_worlds_that_cannot_start_report_the_cause_and_do_not_affect_others(auro
     aurora.wait_ready()
 
 
-def test_foreign_object_with_a_conflicting_name_is_not_modified(namespace: Namespace) -> None:
+def test_foreign_object_with_a_conflicting_name_is_not_modified(namespace):
     foreign = {
         "apiVersion": "coordination.k8s.io/v1",
         "kind": "Lease",

@@ -3,8 +3,6 @@
 The other tests use the version in .python-version.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import os
@@ -153,7 +151,7 @@ def exercise_world(agentworld: Run, folder: Path, *manifests: object) -> str:
     return started
 
 
-def test_the_table_has_every_command() -> None:
+def test_the_table_has_every_command():
     assert {line.split()[0] for line, _, _ in COMMANDS} == set(MODULES)
 
 
@@ -175,7 +173,7 @@ def run_command(line: str, folder: Path, *, gateway: str, interrupt_at: str | No
         process.wait()
 
 
-def test_every_command_runs_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
+def test_every_command_runs_on_the_newest_python(agentworld, tmp_path):
     shutil.copy(LAKE, tmp_path)
     gateway, failures = "", []
     try:
@@ -215,11 +213,11 @@ assert "agentworld_supervisor.manifests" not in sys.modules
 """
 
 
-def test_a_world_in_a_process_and_a_short_command_import_only_what_they_use(agentworld: Run) -> None:
+def test_a_world_in_a_process_and_a_short_command_import_only_what_they_use(agentworld):
     run(BUILD / "environment/bin/python", "-P", "-c", LAZY_IMPORTS, LAKE)
 
 
-def test_a_module_has_the_same_code_on_the_newest_python(agentworld: Run, tmp_path: Path) -> None:
+def test_a_module_has_the_same_code_on_the_newest_python(agentworld, tmp_path):
     """The images build modules with the newest Python, and users compare their hashes with a build of their own."""
     build = ("module", "build", LAKE, "--into")
     agentworld(*build, tmp_path / "newest", XDG_CACHE_HOME=str(tmp_path / "cache"))
@@ -228,9 +226,7 @@ def test_a_module_has_the_same_code_on_the_newest_python(agentworld: Run, tmp_pa
 
 
 @pytest.mark.long  # the tests above cover an ordinary installation
-def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2p(
-    newest_python: Path, tmp_path: Path
-) -> None:
+def test_wheel_needs_no_compiler_or_linux_features_and_explains_how_to_add_libp2p(newest_python, tmp_path):
     tools = tmp_path / "environment" / "bin"
     run(sys.executable, "-m", "hatchling", "build", "--target", "wheel", "--directory", tmp_path)
     run(newest_python, "-m", "venv", tools.parent)

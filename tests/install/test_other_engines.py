@@ -1,7 +1,5 @@
 """A world of protocol version 6 replays on another CPU architecture and on other builds of the engine."""
 
-from __future__ import annotations
-
 import json
 import struct
 import subprocess

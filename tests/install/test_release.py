@@ -1,7 +1,5 @@
 """One pip command installs a release's Python package."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -10,7 +8,7 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 
 
-def test_requirements_of_a_release_install_its_wheel(tmp_path: Path) -> None:
+def test_requirements_of_a_release_install_its_wheel(tmp_path):
     release, target = tmp_path / "release", tmp_path / "target"
     subprocess.run([ROOT / "hack/packages", release], env=os.environ | {"VENV": sys.prefix}, check=True)
     # The dependencies are already installed, so we skip them.

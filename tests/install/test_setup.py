@@ -1,7 +1,5 @@
 """hack/uv follows pip's settings, and hack/setup keeps an environment complete and current."""
 
-from __future__ import annotations
-
 import functools
 import hashlib
 import os

@@ -3,8 +3,6 @@
 The frameworks need conflicting versions of ``mcp``, so each gets a virtual environment in build/frameworks.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import subprocess

@@ -1,7 +1,5 @@
 """Agents and the MCP server as a pod runs them: with mounted Secrets, and without a writable home."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 

@@ -17,7 +17,7 @@ import pytest
 import pytest_asyncio
 from typer._completion_shared import get_completion_script
 
-from tests.browser import Chromium, Firefox, Page
+from tests.browser import Chromium, Firefox
 from tests.described import HARBOUR
 from tests.effort import few_of
 from tests.integration.pages import create_world, visiting
@@ -47,7 +47,7 @@ async def gateway(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[str
 
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
-async def test_page_builds_action_forms_from_the_description(tmp_path: Path, browser: type[Page]) -> None:
+async def test_page_builds_action_forms_from_the_description(tmp_path, browser):
     async with visiting(create_world(tmp_path, "harbour", HARBOUR), browser) as (seen, site):
 
         async def sent(kind: str, says: str, **fields: str) -> None:
@@ -100,7 +100,7 @@ async def test_page_builds_action_forms_from_the_description(tmp_path: Path, bro
 
 
 @pytest.mark.parametrize("shell", few_of(["bash", "zsh", "fish"], some=1))
-async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, gateway: str, shell: str) -> None:
+async def test_shell_completes_action_kinds_fields_and_choices(tmp_path, gateway, shell):
     if missing := provide({shell: shell}):
         pytest.skip(missing)
     (tmp_path / "agentworld").write_text(f'#!/bin/sh\nexec {sys.executable} -c "{PATIENT}; {MAIN}" "$@"\n')
@@ -139,7 +139,7 @@ async def test_shell_completes_action_kinds_fields_and_choices(tmp_path: Path, g
 
 
 @pytest.mark.parametrize("is_listening", [False, True])
-def test_completion_silently_falls_back_to_builtin_actions_without_a_gateway(is_listening: bool) -> None:
+def test_completion_silently_falls_back_to_builtin_actions_without_a_gateway(is_listening):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         if is_listening:
@@ -150,7 +150,7 @@ def test_completion_silently_falls_back_to_builtin_actions_without_a_gateway(is_
     assert said.split() == ["agent.register", "agent.move"]
 
 
-async def test_generated_python_types_pass_mypy_and_work_against_a_world(tmp_path: Path, gateway: str) -> None:
+async def test_generated_python_types_pass_mypy_and_work_against_a_world(tmp_path, gateway):
     (tmp_path / "ada.py").write_text(
         """import asyncio, sys
 from agentworld_client.agent import connect
@@ -184,7 +184,7 @@ asyncio.run(main())
     run(sys.executable, "-m", "mypy", *options, "ada.py", "harbour_types.py", cwd=tmp_path)
 
 
-async def test_generated_typescript_types_pass_tsc_and_work_against_a_world(project: Path, tmp_path: Path) -> None:
+async def test_generated_typescript_types_pass_tsc_and_work_against_a_world(project, tmp_path):
     run("npm", "install", *QUIET, "typescript@5.4.5", "@types/node@20", cwd=project)
     run("npm", "pkg", "set", "type=module", cwd=project)
     (project / "ivy.ts").write_text(

@@ -1,10 +1,7 @@
 """Beats in a world of real processes without actions, including while the leader is down."""
 
-from __future__ import annotations
-
 import os
 import signal
-from pathlib import Path
 from typing import Any
 
 from agentworld_client.gateway import GatewayClient
@@ -34,7 +31,7 @@ async def beats(client: GatewayClient) -> int:
     return int(state[0])
 
 
-async def test_beats_continue_when_the_leader_is_frozen_or_killed(tmp_path: Path) -> None:
+async def test_beats_continue_when_the_leader_is_frozen_or_killed(tmp_path):
     manifest = world(4, genesis={"modules": [CLOCK], "beat": "500ms"}, gateway={"replicas": 1})
     async with LocalWorld(tmp_path, manifest) as local:
         (tmp_path / "manifests" / "clock").symlink_to(EXAMPLE)

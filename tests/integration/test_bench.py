@@ -1,9 +1,6 @@
 """Run benchmarks with tiny sizes, so that a change of the node that breaks them is noticed."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 
@@ -16,14 +13,14 @@ from tests.wan import network
 pytestmark = pytest.mark.long
 
 
-def test_quick_benchmark_run_succeeds(tmp_path: Path) -> None:
+def test_quick_benchmark_run_succeeds(tmp_path):
     assert main(["--quick", "--only", "memory,join,tls,mesa,study"], root=tmp_path) == 0
     rows = json.loads((tmp_path / "build/bench.json").read_text())
     assert [row["id"] for row in rows] == ["memory", "memory", "join", "tls", "tls", *["mesa"] * 9, "study"]
     assert all(row["ours_seconds"] > 0 for row in rows)
 
 
-def test_quick_growth_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quick_growth_run_succeeds(tmp_path, monkeypatch):
     monkeypatch.setenv("GROWTH_CASES", "build-files,sweep-runs,connect")
     assert main(["--quick", "--only", "growth"], root=tmp_path) == 0
     rows = json.loads((tmp_path / "build/bench.json").read_text())
@@ -32,7 +29,7 @@ def test_quick_growth_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPat
     assert growths == sorted(growths, reverse=True)
 
 
-def test_quick_wan_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quick_wan_run_succeeds(tmp_path, monkeypatch):
     if reason := network.prepare():
         pytest.skip(reason)
     monkeypatch.setenv("WAN_CASES", "catchup-slow-lease,burst-slow-turns")
@@ -44,7 +41,7 @@ def test_quick_wan_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     assert rows["bytes sent"]["ours_seconds"] > 0
 
 
-def test_quick_fleet_run_succeeds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quick_fleet_run_succeeds(tmp_path, monkeypatch):
     require(find_toolsets()[-1], "kube-apiserver", "etcd", "helm")
     # The peer needs the git history, which a shallow clone lacks, and would double the work.
     monkeypatch.setattr(fleet, "find_sources", lambda: [ROOT])

@@ -1,9 +1,6 @@
 """The world's clock on real nodes."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -19,7 +16,7 @@ pytestmark = pytest.mark.integration
 STOP_MS = 3000
 
 
-async def test_clock_stands_still_in_a_pause_and_a_shutdown_between_two_beats(tmp_path: Path) -> None:
+async def test_clock_stands_still_in_a_pause_and_a_shutdown_between_two_beats(tmp_path):
     async with inn(tmp_path, beat="1h") as local:
         key = keys.generate()
         async with connect((await local.up()).gateway, key=key, agent="ada") as ada:

@@ -1,7 +1,5 @@
 """However a world is started on one machine, a client without credentials gets none of its data and commits nothing."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -162,7 +160,7 @@ async def assert_copy_is_closed(link: str, program: Program, *, ports: int = 1) 
     assert list(stranger.channels.values()) == [{"http"}] * ports
 
 
-async def test_a_world_its_servers_its_fork_and_its_restore_are_closed(tmp_path: Path) -> None:
+async def test_a_world_its_servers_its_fork_and_its_restore_are_closed(tmp_path):
     observer_key, bucket_port, share_port = keys.generate(), free_port(), free_port()
     keys.save(observer_key, Path("observer.pem"))
     manifest = await write_world(
@@ -198,7 +196,7 @@ async def test_a_world_its_servers_its_fork_and_its_restore_are_closed(tmp_path:
             await assert_closed(await up.prints(LINK), up)
 
 
-async def test_a_development_world_is_closed() -> None:
+async def test_a_development_world_is_closed():
     async with running("dev", "vault.py", "--port", "0") as dev:
         link = await dev.prints(LINK)
         async with GatewayClient(link, patience=SECONDS) as client:
@@ -212,7 +210,7 @@ async def test_a_development_world_is_closed() -> None:
         await assert_closed(link, dev, world_id=world_id)
 
 
-async def test_the_parties_of_a_shared_world_are_closed_also_before_it_is_founded() -> None:
+async def test_the_parties_of_a_shared_world_are_closed_also_before_it_is_founded():
     for name in ("ada", "bo"):
         await run_json("card", name, "--address", f"127.0.0.1:{free_port()}", "--data", name)
     founding = ("bootstrap", "aurora", "ada.card", "bo.card", "-f", await write_world())
@@ -229,13 +227,13 @@ async def test_the_parties_of_a_shared_world_are_closed_also_before_it_is_founde
             assert invitation not in await asyncio.to_thread(Path(f"/proc/{bo.process.pid}/cmdline").read_text)
 
 
-async def test_the_servers_of_an_in_process_world_are_closed() -> None:
+async def test_the_servers_of_an_in_process_world_are_closed():
     async with running(IN_PROCESS, program=(sys.executable, "-c")) as program:
         await program.prints(r"http://\S+/mcp")
         await assert_copy_is_closed(await program.prints(LINK), program, ports=2)
 
 
-async def test_a_shown_archive_is_closed_and_gets_a_new_token_each_time() -> None:
+async def test_a_shown_archive_is_closed_and_gets_a_new_token_each_time():
     world = World(["vault.py"], name="aurora")
     world.agent(KEEPER).act("vault.put", note=SECRET)
     world.export("run.tar")
@@ -245,7 +243,7 @@ async def test_a_shown_archive_is_closed_and_gets_a_new_token_each_time() -> Non
         assert link.partition("#")[2] != (await again.prints(LINK)).partition("#")[2]
 
 
-async def test_the_stranger_gets_into_a_world_that_is_opened() -> None:
+async def test_the_stranger_gets_into_a_world_that_is_opened():
     libp2p = {"libp2p": not libp2p_notice()}
     manifest = await write_world(gateway={"access": {"anonymous": "Submit"}}, network=libp2p)
     async with running("up", "-f", manifest, "--data", "world", "--port", "0") as up:

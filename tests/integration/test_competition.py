@@ -3,8 +3,6 @@
 The honest players, in Python and TypeScript, start numbered steps at a steady pace without awaiting each.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -186,9 +184,7 @@ async def kill_and_await_restart(local: LocalWorld, node_id: str) -> None:
 
 
 @pytest.mark.long  # test_page_werewolf.py has a shorter game with a disruptive player
-async def test_every_honest_action_is_committed_once_and_in_order(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_every_honest_action_is_committed_once_and_in_order(tmp_path, monkeypatch):
     rounds, per_language = 5, 9
     in_python = [f"py-{number}" for number in range(per_language)]
     in_typescript = [f"ts-{number}" for number in range(per_language)]

@@ -1,7 +1,5 @@
 """The supervisor's control server: authentication, and errors for malformed requests."""
 
-from __future__ import annotations
-
 import io
 import re
 import socket
@@ -51,9 +49,7 @@ async def record(supervisor: FakeSupervisor) -> AsyncIterator[SupervisorRecord]:
     await server.stop()
 
 
-async def test_client_reads_the_state_applies_manifests_and_stops_the_supervisor(
-    record: SupervisorRecord, supervisor: FakeSupervisor
-) -> None:
+async def test_client_reads_the_state_applies_manifests_and_stops_the_supervisor(record, supervisor):
     client = ControlClient(record)
     assert await client.world() == STATE
 
@@ -67,15 +63,13 @@ async def test_client_reads_the_state_applies_manifests_and_stops_the_supervisor
 
 
 @pytest.mark.parametrize("token", ["", "wrong", "tökén"])
-async def test_request_without_a_valid_token_is_rejected(
-    record: SupervisorRecord, supervisor: FakeSupervisor, token: str
-) -> None:
+async def test_request_without_a_valid_token_is_rejected(record, supervisor, token):
     with pytest.raises(AgentWorldError, match="token is missing"):
         await ControlClient(replace(record, token=token)).stop()
     assert not supervisor.stopped
 
 
-async def test_manifest_errors_reach_the_client_unchanged(record: SupervisorRecord, supervisor: FakeSupervisor) -> None:
+async def test_manifest_errors_reach_the_client_unchanged(record, supervisor):
     broken = LoadedManifest(
         {**world(4), "spec": {"speed": 9}}, parse_documents([("a.yaml", world(4))]).manifests[0].resource, "a.yaml"
     )
@@ -95,9 +89,7 @@ async def test_manifest_errors_reach_the_client_unchanged(record: SupervisorReco
         b'{"documents": [], "dry_run": "yes"}', b'{"documents": [], "dryrun": true}',
     ],
 )  # fmt: skip
-async def test_malformed_body_is_a_typed_error(
-    record: SupervisorRecord, supervisor: FakeSupervisor, body: bytes
-) -> None:
+async def test_malformed_body_is_a_typed_error(record, supervisor, body):
     for kind in ("application/json", "application/json; charset=wat"):
         status, error = await refused(record, "POST", "/v1/apply", data=body, headers={"Content-Type": kind})
         assert (status, error["code"]) == (400, "invalid_field")
@@ -114,7 +106,7 @@ async def refused(record: SupervisorRecord, method: str, path: str, **options: A
         return answer.status, dict((await answer.json())["error"])
 
 
-async def test_wrong_paths_methods_and_bodies_are_typed_errors(record: SupervisorRecord) -> None:
+async def test_wrong_paths_methods_and_bodies_are_typed_errors(record):
     status, error = await refused(record, "GET", "/v1/..%2f..%2fetc")
     assert (status, error["code"], error["field"]) == (404, "not_found", "path")
     status, error = await refused(record, "DELETE", "/v1/world")
@@ -127,7 +119,7 @@ async def test_wrong_paths_methods_and_bodies_are_typed_errors(record: Superviso
     assert (status, error["code"]) == (403, "unauthorized")
 
 
-async def test_unreachable_supervisor_raises_not_available(record: SupervisorRecord) -> None:
+async def test_unreachable_supervisor_raises_not_available(record):
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         url = f"http://127.0.0.1:{silent.getsockname()[1]}"

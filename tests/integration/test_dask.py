@@ -1,7 +1,5 @@
 """Sweeps on a real Dask scheduler and workers on loopback. The workers' directory has none of the caller's files."""
 
-from __future__ import annotations
-
 import json
 import os
 import subprocess

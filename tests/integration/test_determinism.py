@@ -3,8 +3,6 @@
 ``make integration ARGS='-k determinism --histories 1000'`` compares more histories.
 """
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
@@ -59,7 +57,7 @@ def started(count: int, variant: str) -> subprocess.Popen[str]:
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize("count", [20, pytest.param(100, marks=pytest.mark.long)])
-def test_histories_are_byte_identical_across_processes(request: pytest.FixtureRequest, count: int) -> None:
+def test_histories_are_byte_identical_across_processes(request, count):
     count = request.config.getoption("--histories") or count
     began = time.monotonic()
     processes = {variant: started(count, variant) for variant in VARIANTS}

@@ -1,7 +1,5 @@
 """``agentworld dev`` activates the rules on every save, and leaves no processes behind."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -84,8 +82,8 @@ def own_worlds(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_rules_are_reloaded_with_their_parameters_beside_another_project_and_state_survives_a_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    tmp_path, monkeypatch
+):
     lake, other = tmp_path / "a" / "lake.py", tmp_path / "b" / "lake.py"
     for file, verb in ((lake, "fish"), (other, "drink")):
         file.parent.mkdir()
@@ -134,7 +132,7 @@ async def test_rules_are_reloaded_with_their_parameters_beside_another_project_a
         assert f"open the web UI: {link}" in dev.text()
 
 
-async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(tmp_path: Path) -> None:
+async def test_a_node_draws_from_the_seed_and_logs_the_line_that_runs_out_of_fuel(tmp_path):
     dice = tmp_path / "dice.py"
     rules = "from agentworld import *\n@every_beat()\ndef roll(state):\n    emit('dice.fell', number=chance(1000))\n"
     dice.write_text(f"{rules}@every_beat()\ndef spin(state):\n    while True: pass\n", encoding="utf-8")
@@ -159,9 +157,7 @@ def qr_code(link: str) -> str:
     return "\n".join("".join("█▀▄ "[2 * a + b] for a, b in zip(*pair, strict=True)) for pair in pairs)
 
 
-async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_secrets(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_quiet_shows_rule_failures_but_no_events_and_sharing_follows_the_secrets(tmp_path, monkeypatch):
     inn = tmp_path / "inn.py"
     rules = "from agentworld import *\nstart({'beds': 3})\n@every_beat()\ndef let(inn):\n    inn['beds'] -= 1\n"
     inn.write_text(f"{rules}    emit('inn.asks', fee=6 // inn['beds'])\n", encoding="utf-8")
@@ -228,7 +224,7 @@ def old(state):
 """
 
 
-async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path) -> None:
+async def test_prints_failures_and_migrations_are_shown_once(tmp_path):
     shop = tmp_path / "my shop.py"
     shop.write_text(SHOP.replace('state["fee"]', 'state["fees"]').replace("migrating", "trying"), encoding="utf-8")
     (tmp_path / "notes.py").write_text("def say(*words):\n    print(*words)\n", encoding="utf-8")
@@ -262,7 +258,7 @@ async def test_prints_failures_and_migrations_are_shown_once(tmp_path: Path) -> 
 
 
 @pytest.mark.long
-async def test_prints_resume_after_an_endless_builtin(tmp_path: Path) -> None:
+async def test_prints_resume_after_an_endless_builtin(tmp_path):
     inn = tmp_path / "inn.py"
     rules = "from agentworld import *\n@every_beat()\ndef add(state):\n    print(min(range(2 * 10**9)))\n"
     inn.write_text(rules, encoding="utf-8")

@@ -1,7 +1,5 @@
 """The example studies in which agents talk, with scripted models."""
 
-from __future__ import annotations
-
 import json
 import os
 import re

@@ -1,7 +1,5 @@
 """Floats pass through a real node, from and to the command line and both client libraries."""
 
-from __future__ import annotations
-
 import contextlib
 import csv
 from collections.abc import AsyncIterator
@@ -41,7 +39,7 @@ async def command(gateway: str, *words: str) -> str:
 
 
 @needs_nodejs
-async def test_every_client_sends_and_reads_floats(tmp_path: Path) -> None:
+async def test_every_client_sends_and_reads_floats(tmp_path):
     async with sea(tmp_path) as gateway:
         async with connect(gateway, agent="ada") as ada:
             await ada.register()

@@ -1,13 +1,10 @@
 """``agentworld follow`` fails over between gateways, and ``agentworld network`` reports their connections."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
 import re
 import signal
-from pathlib import Path
 
 from tests import processes
 from tests.integration.worlds import CLI, LocalWorld, agents, moves, registrations, run_cli, world
@@ -16,7 +13,7 @@ from tests.waiting import until
 BLOCKS = 12
 
 
-async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path: Path) -> None:
+async def test_follow_prints_every_block_once_across_gateway_failovers(tmp_path):
     async with LocalWorld(tmp_path, world(2, gateway={"replicas": 2})) as local:
         await local.up()
         gateways = ["aurora-gateway-0", "aurora-gateway-1"]

@@ -1,7 +1,5 @@
 """The nodes of a local world are forks of one server. They share its imports, and no secret."""
 
-from __future__ import annotations
-
 import os
 import re
 import signal
@@ -62,7 +60,7 @@ def assert_own_keys_only(local: LocalWorld) -> psutil.Process:
     return server
 
 
-async def test_nodes_have_their_own_titles_and_keys_and_end_with_the_server_or_the_supervisor(tmp_path: Path) -> None:
+async def test_nodes_have_their_own_titles_and_keys_and_end_with_the_server_or_the_supervisor(tmp_path):
     temporary = tmp_path / ("long" * 40)
     temporary.mkdir()
     manifest = world(2, gateway={"replicas": 0})

@@ -7,8 +7,6 @@ The peak must stay below the result of that page's formula for a gateway.
 Run pytest with ``-s`` to see the memory after each step.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import gzip
@@ -201,7 +199,7 @@ async def measure(folder: Path, data: Any) -> int:
 
 @pytest.mark.long
 @pytest.mark.parametrize("content", OBJECT_DATA)
-async def test_gateway_stays_below_the_memory_limit_of_the_example(tmp_path: Path, content: str) -> None:
+async def test_gateway_stays_below_the_memory_limit_of_the_example(tmp_path, content):
     raise_open_file_limit()
     assert await measure(tmp_path, OBJECT_DATA[content]) < LIMIT_MIB
 
@@ -213,7 +211,7 @@ async def count_sockets(running: LocalWorld) -> int:
 
 
 @pytest.mark.long
-async def test_sockets_that_flood_and_do_not_read_stay_within_the_amount_for_clients(tmp_path: Path) -> None:
+async def test_sockets_that_flood_and_do_not_read_stay_within_the_amount_for_clients(tmp_path):
     raise_open_file_limit()
     async with LocalWorld(tmp_path, world(1)) as running:
         await running.up()

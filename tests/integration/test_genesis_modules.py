@@ -1,7 +1,5 @@
 """The modules of a genesis run on real nodes, and reach joining nodes, archives and forks with their state."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -77,7 +75,7 @@ async def check_forks_of_the_running_world(local: LocalWorld, client: GatewayCli
         assert [deed["results"]["counter"] for deed in json.loads(compared.stdout)["parted"]] == [15, 6]
 
 
-async def test_genesis_modules_run_and_reach_joining_nodes_archives_and_forks(tmp_path: Path) -> None:
+async def test_genesis_modules_run_and_reach_joining_nodes_archives_and_forks(tmp_path):
     (ada,), archive = agents(1), str(tmp_path / "aurora.tar")
     async with LocalWorld(tmp_path, world(1, genesis={"modules": MODULES})) as local:
         for name in NAMES:  # these directories stand in for the ConfigMaps
@@ -112,7 +110,7 @@ async def test_genesis_modules_run_and_reach_joining_nodes_archives_and_forks(tm
         assert await answer(other, Agent(ada.signer, world_id="second", actor_id=ada.actor_id), 10) == 16
 
 
-async def test_world_with_a_missing_module_does_not_start(tmp_path: Path) -> None:
+async def test_world_with_a_missing_module_does_not_start(tmp_path):
     local = LocalWorld(tmp_path, world(1, genesis={"modules": MODULES}))
     result = await run_cli("up", "-f", str(tmp_path / "manifests"), "--data", str(local.data), "--port", "0")
     assert result.returncode == 1

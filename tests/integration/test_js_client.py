@@ -1,7 +1,5 @@
 """An independent js-libp2p client, written only from the wire documentation, reads a world of real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -43,7 +41,7 @@ async def traffic(gateway: GatewayClient) -> AsyncIterator[None]:
             await acting
 
 
-async def test_js_libp2p_client_reads_and_verifies_a_world(client: Path, tmp_path: Path) -> None:
+async def test_js_libp2p_client_reads_and_verifies_a_world(client, tmp_path):
     # The client is an unknown peer, which only an open network admits.
     quick = world(3, gateway={"replicas": 0}, network={"republishInterval": "5s", "libp2p": True, "peers": "Anyone"})
     # The last epoch starts soon after the previous one was published, so at first the DHT lacks the heads' epoch.

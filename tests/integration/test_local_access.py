@@ -1,13 +1,10 @@
 """TLS, tokens and a closed peer network in a local world of real processes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json
 import socket
 import ssl
-from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -49,9 +46,7 @@ def pids(state: WorldState) -> list[int | None]:
     return [node.pid for node in state.nodes]
 
 
-async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner_needs_neither(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_tokens_and_the_certificate_change_without_a_restart_and_the_owner_needs_neither(tmp_path, monkeypatch):
     authority, team = Authority(), {"name": "team", "role": "Submit"}
     secrets = tls_secret(authority.issue()), secret("audit", stringData={"token": AUDIT_TOKEN})
     connector = aiohttp.TCPConnector(ssl=authority.client_context())
@@ -138,7 +133,7 @@ async def check_generated_certificate(local: LocalWorld, state: WorldState) -> N
     await until(lambda: is_valid_for("aurora.test"), "the new certificate is served")
 
 
-async def test_tls_is_generated_and_turned_off_and_on_without_a_restart_or_a_lost_action(tmp_path: Path) -> None:
+async def test_tls_is_generated_and_turned_off_and_on_without_a_restart_or_a_lost_action(tmp_path):
     authority = Authority()
     (tmp_path / "ca.crt").write_text(authority.pem)
     team = {"name": "team", "role": "Submit", "secretRef": {"name": "team"}}

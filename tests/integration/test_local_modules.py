@@ -1,9 +1,6 @@
 """A WorldModule and an AgentKey in a local world, with real processes and real builds."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 from typing import Any
 
 import yaml
@@ -34,7 +31,7 @@ def manifests(rules: str) -> list[dict[str, Any]]:
     ]
 
 
-async def test_a_module_is_deployed_edited_reverted_and_pruned_and_keeps_its_state(tmp_path: Path) -> None:
+async def test_a_module_is_deployed_edited_reverted_and_pruned_and_keeps_its_state(tmp_path):
     [agent] = agents(1)
 
     async def add() -> Any:

@@ -1,7 +1,5 @@
 """A local world under ``agentworld up``, with real processes: starting, stopping, and applying manifests."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -55,7 +53,7 @@ def pids(state: WorldState) -> dict[str, int | None]:
 
 
 @pytest.mark.quick
-async def test_key_rotates_under_load_and_the_ledger_verifies(tmp_path: Path) -> None:
+async def test_key_rotates_under_load_and_the_ledger_verifies(tmp_path):
     signing = key("aurora-0-signing", rotation={"overlap": "1s"})
     async with LocalWorld(tmp_path, world(4), signing) as local:
         before = await local.up()
@@ -152,9 +150,7 @@ async def check_suspensions(local: LocalWorld, client: GatewayClient, actors: li
     await until(committed, "what waited is committed")
 
 
-async def test_manifests_add_remove_and_suspend_validators_and_revoke_keys(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_manifests_add_remove_and_suspend_validators_and_revoke_keys(tmp_path, monkeypatch):
     async with LocalWorld(tmp_path, world(4, **STEADY)) as local:
         before = await local.up()
         actors = agents(2)
@@ -194,9 +190,7 @@ async def check_invalid_manifests_are_refused(local: LocalWorld, before: WorldSt
     assert (after.epoch, pids(after), after.world_id, after.members) == (before.epoch, pids(before), "aurora", 1)
 
 
-async def test_moved_world_stops_and_a_new_one_outlasts_a_closed_stdout_mistakes_and_a_kill(
-    tmp_path: Path,
-) -> None:
+async def test_moved_world_stops_and_a_new_one_outlasts_a_closed_stdout_mistakes_and_a_kill(tmp_path):
     noted = world(1, network={"port": 4002})  # this field has no effect locally, so a notice goes to stderr
     async with LocalWorld(tmp_path, noted, key(generation=1)) as local:
         moved = await local.up()
@@ -236,7 +230,7 @@ async def test_moved_world_stops_and_a_new_one_outlasts_a_closed_stdout_mistakes
         assert not (local.data / "supervisor.json").exists()
 
 
-async def test_rate_limit_applies_at_every_node_and_can_be_removed_at_runtime(tmp_path: Path) -> None:
+async def test_rate_limit_applies_at_every_node_and_can_be_removed_at_runtime(tmp_path):
     nodes = ("aurora-0", "aurora-gateway-0")
     async with LocalWorld(tmp_path, world(1, gateway={"rateLimit": {"requestsPerSecond": 1, "burst": 2}})) as local:
         before = await local.up()
@@ -261,7 +255,7 @@ async def test_rate_limit_applies_at_every_node_and_can_be_removed_at_runtime(tm
             assert [result["status"] for result in results] == ["committed"] * 9
 
 
-async def test_port_in_use_is_reported_before_the_genesis_is_created(tmp_path: Path) -> None:
+async def test_port_in_use_is_reported_before_the_genesis_is_created(tmp_path):
     with socket.socket() as taken:
         taken.bind((LOOPBACK, 0))
         taken.listen()
@@ -275,7 +269,7 @@ async def test_port_in_use_is_reported_before_the_genesis_is_created(tmp_path: P
 
 
 @pytest.mark.parametrize("words", [("up", "--port", "0"), ("apply",)])
-async def test_errors_of_all_invalid_manifest_files_are_reported(tmp_path: Path, words: tuple[str, ...]) -> None:
+async def test_errors_of_all_invalid_manifest_files_are_reported(tmp_path, words):
     (tmp_path / "a.yaml").write_text("kind: [World")
     (tmp_path / "b.yaml").write_text(
         "apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {name: W}\nspec: {x: 1}"
@@ -294,7 +288,7 @@ async def test_errors_of_all_invalid_manifest_files_are_reported(tmp_path: Path,
     assert not (tmp_path / "world").exists()
 
 
-async def test_two_of_three_offline_governance_keys_sign_the_genesis_and_a_new_member(tmp_path: Path) -> None:
+async def test_two_of_three_offline_governance_keys_sign_the_genesis_and_a_new_member(tmp_path):
     people = {name: generate() for name in ("ada", "bob", "eve")}
     for name, signer in people.items():
         save(signer, tmp_path / f"{name}.pem")

@@ -1,13 +1,10 @@
 """A local world survives killed nodes and supervisors: every acknowledged action is on every node exactly once."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil
 from collections import Counter
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -81,9 +78,7 @@ async def ledger(client: GatewayClient) -> tuple[list[str], dict[str, tuple[int,
 
 @pytest.mark.timeout(3600)
 @pytest.mark.parametrize(("rounds", "count"), [(2, 200), pytest.param(10, 1000, marks=pytest.mark.long)])
-async def test_repeatedly_killing_all_processes_loses_and_duplicates_no_action(
-    tmp_path: Path, rounds: int, count: int
-) -> None:
+async def test_repeatedly_killing_all_processes_loses_and_duplicates_no_action(tmp_path, rounds, count):
     chance = random.Random(SEED)
     async with LocalWorld(tmp_path, world(4, **NO_GATEWAY)) as local:
         state = await local.up()
@@ -128,7 +123,7 @@ async def check(local: LocalWorld, promised: dict[str, tuple[int, int]]) -> None
 
 
 @pytest.mark.parametrize("moment", few_of(["an epoch is on its way", "the key is made", "the new key signs"], some=1))
-async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Path, moment: str) -> None:
+async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path, moment):
     signing: dict[str, Any] = {"rotation": {"overlap": "1s"}}
     async with LocalWorld(tmp_path, world(1, **NO_GATEWAY), key(**signing)) as local:
         before = await local.up()
@@ -168,7 +163,7 @@ async def test_key_rotation_resumes_after_the_supervisor_is_killed(tmp_path: Pat
 
 
 @pytest.mark.timeout(3600)
-async def test_world_that_lost_all_blocks_waits_until_a_copy_is_restored(tmp_path: Path) -> None:
+async def test_world_that_lost_all_blocks_waits_until_a_copy_is_restored(tmp_path):
     async with LocalWorld(tmp_path, world(2, **NO_GATEWAY)) as local:
         before = await local.up()
         actors = agents(2)

@@ -2,7 +2,6 @@
 
 import asyncio
 import shutil
-from pathlib import Path
 
 import pytest
 
@@ -62,7 +61,7 @@ def check_restored(world: OldWorld) -> None:
     assert len(folder.signed().revocations) < 300
 
 
-def test_a_world_with_thousands_of_rotations_and_revocations_runs_and_restores(tmp_path: Path) -> None:
+def test_a_world_with_thousands_of_rotations_and_revocations_runs_and_restores(tmp_path):
     world = OldWorld(tmp_path / "old", COUNT)
     create(world, is_town=False)
     add_history(world)

@@ -1,7 +1,5 @@
 """``agentworld mcp`` against a world of real processes, with the official client in its current and legacy modes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os

@@ -1,7 +1,5 @@
 """The backup tests pass on MinIO, in a bucket with versions and a compliance lock."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.integration import buckets, test_object_store, test_pruning, test_restore

@@ -1,7 +1,5 @@
 """Run examples/models/study.py against a scripted API on loopback, and kill, resume, rerun and branch it."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

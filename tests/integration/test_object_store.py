@@ -1,12 +1,9 @@
 """A local world backs up its data to a bucket on an S3-compatible server (rclone)."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -30,9 +27,7 @@ def port() -> int:
     return free_port()  # outgoing connections cannot take this port while the server is down
 
 
-async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(
-    tmp_path: Path, port: int, shorten: Callable[..., None]
-) -> None:
+async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(tmp_path, port, shorten):
     storage = {"objectStore": object_store(port), "snapshotInterval": 4}
     backup = {"recipients": [RECIPIENT], "recoveryPoint": "1h"}
     manifest = world(1, gateway={"replicas": 0}, storage=storage, backup=backup)
@@ -72,7 +67,7 @@ async def test_blocks_are_uploaded_to_the_bucket_and_an_outage_is_tolerated(
         assert KEY not in local.logs()
 
 
-async def test_server_accepts_the_signature_of_a_lenient_listing(tmp_path: Path, port: int) -> None:
+async def test_server_accepts_the_signature_of_a_lenient_listing(tmp_path, port):
     endpoint, secret = f"http://127.0.0.1:{port}", SecretName(name="s3")
     spec = ObjectStoreSpec(bucket="worlds", endpoint=endpoint, prefix="a b+ü", secret_ref=secret)
     with (

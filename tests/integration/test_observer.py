@@ -1,12 +1,9 @@
 """``agentworld observe`` follows a world of real processes, given only a peer address and the genesis hash."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json
 import signal
-from pathlib import Path
 
 from agentworld_client import keys
 from agentworld_client.gateway import GatewayClient
@@ -16,7 +13,7 @@ from tests.integration.worlds import CLI, LocalWorld, agents, moves, registratio
 from tests.waiting import until
 
 
-async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_path: Path) -> None:
+async def test_observer_replays_to_the_same_state_and_follows_new_blocks(tmp_path):
     keys.save(identity := keys.generate(), tmp_path / "observer.pem")
     manifest = world(1, gateway={"replicas": 0}, network={"allowedPeers": [peer_id_of(identity.public_key)]})
     async with LocalWorld(tmp_path, manifest) as local:

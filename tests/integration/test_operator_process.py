@@ -1,12 +1,9 @@
 """The operator process against a fake API server: recovery from errors, shutdown, and leader failover."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools
 import signal
-from pathlib import Path
 
 import pytest
 from aiohttp.test_utils import TestServer
@@ -28,7 +25,7 @@ eventually = functools.partial(waiting.eventually, seconds=PATIENCE)
 WATCHED = (*OWN_KINDS, *CHILD_KINDS, *REFERENCED_KINDS, "the operator's Lease")
 
 
-async def test_operator_resumes_its_watches_after_api_server_errors(tmp_path: Path) -> None:
+async def test_operator_resumes_its_watches_after_api_server_errors(tmp_path):
     api = KubeServer(FakeKube())
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
         await eventually(lambda: api.watches == len(OWN_KINDS), what="the watches of an empty cluster")
@@ -45,7 +42,7 @@ async def test_operator_resumes_its_watches_after_api_server_errors(tmp_path: Pa
         assert await asyncio.wait_for(process.wait(), PATIENCE) == 0
 
 
-async def test_operator_exits_on_sigterm_before_resource_discovery_succeeds(tmp_path: Path) -> None:
+async def test_operator_exits_on_sigterm_before_resource_discovery_succeeds(tmp_path):
     api = KubeServer(FakeKube())
     api.fail_with(404)
     async with TestServer(api.app()) as server, operator(str(server.make_url("")), tmp_path) as process:
@@ -54,7 +51,7 @@ async def test_operator_exits_on_sigterm_before_resource_discovery_succeeds(tmp_
         assert await asyncio.wait_for(process.wait(), PATIENCE) == 0
 
 
-async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_waking(tmp_path: Path) -> None:
+async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_waking(tmp_path):
     kube = FakeKube()
     api, nodes = KubeServer(kube), NodeServer([FakeNodes(kube, network=network())])
     written: list[tuple[str, str]] = []
@@ -101,7 +98,7 @@ async def test_standby_takes_over_from_a_frozen_leader_which_writes_nothing_on_w
 
 
 @pytest.mark.long  # the test of the standby covers a change of the leader
-async def test_the_last_release_and_this_operator_take_turns_in_an_upgrade_and_a_rollback(tmp_path: Path) -> None:
+async def test_the_last_release_and_this_operator_take_turns_in_an_upgrade_and_a_rollback(tmp_path):
     try:
         release = release_peer.prepare_operator()
     except FileNotFoundError as error:

@@ -1,9 +1,6 @@
 """The order of a rule's dicts passes through a real node to the command line, both client libraries and the page."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 from agentworld_client.agent import connect
 from tests.browser import Chromium
@@ -36,7 +33,7 @@ RESULT, EVENT, ROW, VIEW = ["weight", "10", "2"], ["10", "seller", "2"], ["spot"
 
 
 @needs_nodejs
-async def test_every_client_reads_dicts_in_the_order_of_the_rule(tmp_path: Path) -> None:
+async def test_every_client_reads_dicts_in_the_order_of_the_rule(tmp_path):
     async with sea(tmp_path, RULES) as gateway:
         async with connect(gateway, agent="ada") as ada:
             await ada.register()
@@ -74,7 +71,7 @@ console.log(JSON.stringify(dicts.map((dict) => entries(dict).map(([key]) => key)
         assert json.loads(output) == [RESULT, RESULT, EVENT, ROW, ROW]
 
 
-async def test_page_submits_floats_and_shows_and_verifies_dicts_in_the_order_of_the_rule(tmp_path: Path) -> None:
+async def test_page_submits_floats_and_shows_and_verifies_dicts_in_the_order_of_the_rule(tmp_path):
     async with visiting(create_world(tmp_path, "sea", RULES + FLOAT_RULES), Chromium) as (seen, site):
         await seen.open(site.link)
         await seen.shows("#details", "first block")

@@ -1,7 +1,5 @@
 """Clients and the web UI of local worlds that follow each other at one address."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
@@ -30,7 +28,7 @@ def create_world(folder: Path, **spec) -> LocalWorld:
 
 
 @needs_nodejs
-async def test_clients_find_the_token_through_a_start_a_rotation_and_a_new_world(tmp_path: Path) -> None:
+async def test_clients_find_the_token_through_a_start_a_rotation_and_a_new_world(tmp_path):
     port = free_port()
     url, secure_url = f"http://localhost:{port}", f"https://localhost:{port}"
     print_world = "print((await get('%s/v1/status')).world_id);"
@@ -121,7 +119,7 @@ class PortForward:
         await asyncio.gather(copy(reader, upstream), copy(upstream_reader, writer))
 
 
-async def test_the_page_sends_a_token_only_to_the_world_that_it_was_given_for(tmp_path: Path) -> None:
+async def test_the_page_sends_a_token_only_to_the_world_that_it_was_given_for(tmp_path):
     async with create_world(tmp_path / "first") as first, create_world(tmp_path / "second") as second:
         await asyncio.gather(first.up(), second.up())
         for local, name in ((first, "ada"), (second, "bob")):

@@ -1,9 +1,5 @@
 """The gateway's web page in a real browser: joining, moving, browsing history, comparing and verifying."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
 
 from agentworld_client import keys
@@ -17,7 +13,7 @@ from tests.waiting import until
 
 
 @pytest.mark.parametrize("browser", [Chromium, Firefox])
-async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path: Path, browser: type[Page]) -> None:
+async def test_user_joins_moves_browses_history_and_verifies_blocks(tmp_path, browser):
     async with visiting(LocalWorld(tmp_path, world(1)), browser) as (seen, site):
         await seen.open(site.link)
         await seen.shows("#details .command", "agent.register")
@@ -66,7 +62,7 @@ def add(state, action):
 """
 
 
-async def test_page_shows_large_integers_exactly_and_nested_data_with_its_owner(tmp_path: Path) -> None:
+async def test_page_shows_large_integers_exactly_and_nested_data_with_its_owner(tmp_path):
     async with visiting(create_world(tmp_path, "bank", BANK)) as (seen, site), site.agent("ada") as ada:
         await ada.register()
         for _ in range(2):
@@ -107,7 +103,7 @@ def pay(state, action):
 """
 
 
-async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path: Path) -> None:
+async def test_rows_appear_under_their_module_and_agent_and_in_diffs(tmp_path):
     async with visiting(create_world(tmp_path, "town", TOWN)) as (seen, site):
         await seen.open(site.link)
         await seen.shows("#modules article:has(p.soft)", "town 1.0.0")
@@ -158,7 +154,7 @@ def expire(state, event):
 """
 
 
-async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tmp_path: Path) -> None:
+async def test_world_without_a_map_shows_its_tables_and_how_to_debug_failures(tmp_path):
     async with visiting(create_world(tmp_path, "desk", DESK)) as (seen, site):
         await seen.open(site.link)
         async with connect(site.gateway, key=keys.generate(), agents=["ann", "bob"]) as agents:
@@ -202,7 +198,7 @@ async def opened(seen: Page, address: str) -> None:
     await seen.shows("#state[data-leader=aurora-0] ~ #more", "aurora-0")
 
 
-async def test_missing_browser_features_are_explained_and_keys_fall_back_to_files(tmp_path: Path) -> None:
+async def test_missing_browser_features_are_explained_and_keys_fall_back_to_files(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
         async with site.agent("ada") as ada:
             await ada.register()
@@ -239,7 +235,7 @@ async def test_missing_browser_features_are_explained_and_keys_fall_back_to_file
         assert await seen.run(LIGHT) not in (healthy, None)
 
 
-async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_from_filling(tmp_path: Path) -> None:
+async def test_user_joins_with_an_existing_key_and_the_page_keeps_the_mailbox_from_filling(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1, genesis={"rules": 1}))) as (seen, site):
         rosa = keys.generate()
         keys.save(rosa, tmp_path / "rosa.pem")

@@ -1,7 +1,5 @@
 """The web UI of a world with TLS and access control, in Chromium."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
@@ -56,7 +54,7 @@ async def register(node: ProtectedNode, prefix: str) -> int:
     return receipt["height"]
 
 
-async def test_link_signs_in_until_the_user_signs_out(node: ProtectedNode, seen: Page) -> None:
+async def test_link_signs_in_until_the_user_signs_out(node, seen):
     height = await register(node, "linked")
     await register(node, "later")
     await seen.open(f"{node.url}/#{height}&token={TEAM}")
@@ -83,7 +81,7 @@ async def test_link_signs_in_until_the_user_signs_out(node: ProtectedNode, seen:
     assert await seen.run("sessionStorage.length") == 0
 
 
-async def test_prompt_explains_a_wrong_token_and_returns_after_a_revocation(node: ProtectedNode, seen: Page) -> None:
+async def test_prompt_explains_a_wrong_token_and_returns_after_a_revocation(node, seen):
     height = await register(node, "prompted")
     await register(node, "newer")
     await seen.open(f"{node.url}/#{height}")
@@ -112,7 +110,7 @@ async def test_prompt_explains_a_wrong_token_and_returns_after_a_revocation(node
     await seen.shows("#events li", "resumed")
 
 
-async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node: ProtectedNode, seen: Page) -> None:
+async def test_anonymous_reader_signs_in_to_act_and_follows_changes_of_role(node, seen):
     await node.apply(clients=ClientRules(anonymous="Read", tokens=GRANTS))
     await register(node, "public")
     await seen.open(f"{node.url}/")

@@ -1,11 +1,6 @@
 """Playing on the web page in a real browser: several agents, messages, leaving, and importing keys."""
 
-from __future__ import annotations
-
 import contextlib
-from pathlib import Path
-
-import pytest
 
 from agentworld_client import keys
 from agentworld_client.access.own_worlds import DEFAULT_TOKEN_FILE
@@ -22,7 +17,7 @@ async def switch(seen: Page, name: str) -> None:
     await seen.shows("#act", name)
 
 
-async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: Path) -> None:
+async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
         await seen.open(site.link)
         await seen.click("#act")
@@ -59,7 +54,7 @@ async def test_agents_in_one_browser_exchange_messages_and_one_leaves(tmp_path: 
         await seen.shows("#details-title", "ivy")
 
 
-async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) -> None:
+async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
         await seen.open(site.link)
         await seen.click("#act")
@@ -81,9 +76,7 @@ async def test_stale_agent_lookup_does_not_undo_later_changes(tmp_path: Path) ->
         await seen.shows("#who", "rosa")
 
 
-async def test_importing_a_key_file_finds_the_agents_that_use_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_importing_a_key_file_finds_the_agents_that_use_it(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     async with visiting(LocalWorld(tmp_path, world(1)), may_lose_requests=True) as (seen, site):
         keys.save(keys.generate(), tmp_path / "folk.pem")
@@ -144,9 +137,7 @@ async def test_importing_a_key_file_finds_the_agents_that_use_it(
             await seen.shows("#notice[data-topics=me]", "worker-3", "banned")
 
 
-async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_agent_keys_carry_over_to_another_origin_and_to_a_fork(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     async with visiting(LocalWorld(tmp_path, world(1)), may_lose_requests=True) as (seen, site):
         by_name = site.gateway.replace("127.0.0.1", "localhost")

@@ -1,7 +1,5 @@
 """The web page of a world with several validators and a pruned history: for its owner, and behind a reverse proxy."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pyrage
@@ -45,7 +43,7 @@ def create_bank(folder: Path, bucket_port: int) -> LocalWorld:
     return create_world(folder, "bank", BANK, SECRET, validators=len(VALIDATORS), **spec)
 
 
-async def test_page_reads_pruned_blocks_for_the_owner_and_for_guests_behind_a_proxy(tmp_path: Path) -> None:
+async def test_page_reads_pruned_blocks_for_the_owner_and_for_guests_behind_a_proxy(tmp_path):
     if missing := provide({"caddy": "caddy"}):
         pytest.skip(missing)
     port = free_port()

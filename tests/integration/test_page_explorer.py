@@ -1,7 +1,5 @@
 """The web page as an explorer of a history that is longer than the blocks that it loads at first."""
 
-from __future__ import annotations
-
 import contextlib
 from pathlib import Path
 
@@ -80,7 +78,7 @@ async def has_fragment(seen: Page, fragment: str) -> None:
     await seen.waits_for(f"location.hash === {fragment!r}", f"the URL ends with {fragment}")
 
 
-async def test_page_searches_pages_and_charts_the_whole_history(tmp_path: Path) -> None:
+async def test_page_searches_pages_and_charts_the_whole_history(tmp_path):
     run, action_id = create_exchange(tmp_path)
     with contextlib.closing(run.show()) as shown:
         async with page(tmp_path, Chromium) as seen:

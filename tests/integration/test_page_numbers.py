@@ -150,7 +150,7 @@ def balances(bank: Bank) -> pd.DataFrame:
     return table.mask(table < 0)
 
 
-def test_statistics_of_integers_floats_and_missing_values_equal_those_of_pandas(bank: Bank) -> None:
+def test_statistics_of_integers_floats_and_missing_values_equal_those_of_pandas(bank):
     assert bank.answers["stats"][0]["median"] == 50
     for values, stats in zip(create_columns(), bank.answers["stats"], strict=True):
         numbers = pd.Series(values, dtype=object).dropna()
@@ -167,29 +167,27 @@ def test_statistics_of_integers_floats_and_missing_values_equal_those_of_pandas(
 
 
 @pytest.mark.parametrize(("line", "field"), [("row", "gold"), ("agent", "gold"), ("big", "big")])
-def test_chart_of_a_row_has_every_change_and_deletion(bank: Bank, line: str, field: str) -> None:
+def test_chart_of_a_row_has_every_change_and_deletion(bank, line, field):
     changes = bank.read(row="accounts/ada")
     assert changes[field].isna().any()
     assert bank.answers["points"][line] == steps_of(changes["height"], changes[field])
 
 
-def test_chart_of_the_state_starts_with_its_first_value(bank: Bank) -> None:
+def test_chart_of_the_state_starts_with_its_first_value(bank):
     updates = bank.read("module.state_updated")
     first, *changes = bank.answers["points"]["state"]
     assert first[1] == 5000
     assert changes == steps_of(updates["height"], [state.get("reserve") for state in updates["state"]])
 
 
-def test_chart_of_an_event_has_every_value(bank: Bank) -> None:
+def test_chart_of_an_event_has_every_value(bank):
     events = bank.read("bank.paid")
     assert bank.answers["points"]["event"] == steps_of(events["height"], events["gold"])
 
 
 @pytest.mark.parametrize("statistic", STATISTICS)
 @pytest.mark.parametrize("subject", ["table", "agents"])
-def test_chart_of_a_statistic_has_its_value_after_every_block(
-    bank: Bank, balances: pd.DataFrame, subject: str, statistic: str
-) -> None:
+def test_chart_of_a_statistic_has_its_value_after_every_block(bank, balances, subject, statistic):
     if subject == "agents":
         balances = balances[AGENTS].copy()
         balances.loc[bank.left_at :, "eve"] = None
@@ -199,13 +197,13 @@ def test_chart_of_a_statistic_has_its_value_after_every_block(
     pd.testing.assert_series_equal(drawn, expected, check_names=False, rtol=1e-12)
 
 
-def test_comparison_covers_whole_tables(bank: Bank, balances: pd.DataFrame) -> None:
+def test_comparison_covers_whole_tables(bank, balances):
     (gold,) = (column for column in bank.answers["compared"] if column["id"] == GOLD["column"])
     for height, stats in zip(COMPARED, gold["stats"], strict=True):
         assert stats == pytest.approx(dict(balances.loc[height].agg([*STATISTICS, "count"])), rel=1e-12)
 
 
-async def test_exact_value_is_one_tap_away_and_a_change_is_never_rounded(bank: Bank, tmp_path: Path) -> None:
+async def test_exact_value_is_one_tap_away_and_a_change_is_never_rounded(bank, tmp_path):
     async with page(tmp_path, Chromium) as seen:
         await seen.open(bank.url)
         await seen.click("#modules td button", "≈1,000")
@@ -223,9 +221,7 @@ async def test_exact_value_is_one_tap_away_and_a_change_is_never_rounded(bank: B
         assert not seen.problems
 
 
-async def test_recent_chart_has_the_first_value_and_a_sum_opens_its_own_chart(
-    bank: Bank, balances: pd.DataFrame, tmp_path: Path
-) -> None:
+async def test_recent_chart_has_the_first_value_and_a_sum_opens_its_own_chart(bank, balances, tmp_path):
     async with page(tmp_path, Chromium) as seen:
         await seen.open(bank.url)
         await seen.click("#modules .figures:last-child button")

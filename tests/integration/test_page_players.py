@@ -157,7 +157,7 @@ async def keep(seen: Page, word: str) -> None:
     await seen.shows("#action-form .good")
 
 
-async def test_each_player_receives_only_its_own_secret(node: ProtectedNode, tmp_path: Path) -> None:
+async def test_each_player_receives_only_its_own_secret(node, tmp_path):
     async with browser(node, tmp_path / "ada") as ada, browser(node, tmp_path / "bob") as bob:
         for seen, name, word in ((ada, "ada", "quince"), (bob, "bob", "walnuts")):
             await seen.open(f"{node.url}/#token={PLAYERS}")
@@ -209,7 +209,7 @@ async def test_each_player_receives_only_its_own_secret(node: ProtectedNode, tmp
         await ada.shows("#own-view", "MEDLAR")
 
 
-async def test_anonymous_player_switches_agents_and_survives_a_restart(node: ProtectedNode, tmp_path: Path) -> None:
+async def test_anonymous_player_switches_agents_and_survives_a_restart(node, tmp_path):
     await node.apply(clients=ClientRules(anonymous="Player", tokens=GRANTS))
     async with browser(node, tmp_path) as seen:
         await seen.call("Emulation.setDeviceMetricsOverride", width=390, height=800, deviceScaleFactor=1, mobile=True)
@@ -238,9 +238,7 @@ async def test_anonymous_player_switches_agents_and_survives_a_restart(node: Pro
         assert await seen.run("events.innerText.match(/kept.*sloe/g).length") == 1
 
 
-async def test_key_survives_a_reload_during_join_and_its_copy_finds_the_player(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_key_survives_a_reload_during_join_and_its_copy_finds_the_player(node, tmp_path):
     await node.apply(clients=ClientRules(anonymous="Player", tokens=GRANTS))
     key_file = tmp_path / "ned.pem"
     async with browser(node, tmp_path) as seen:
@@ -271,7 +269,7 @@ async def test_key_survives_a_reload_during_join_and_its_copy_finds_the_player(
 
 
 @needs_nodejs
-async def test_typescript_client_plays_with_a_player_token(node: ProtectedNode) -> None:
+async def test_typescript_client_plays_with_a_player_token(node):
     program = f"""{constants(node)}
 const where = {{ gateway, ca, token: "{PLAYERS}" }};
 const {{ world_id: world }} = await playerWorld(where);
@@ -325,9 +323,7 @@ async def read_state(node: ProtectedNode, key: str) -> dict[str, Any]:
     return json.loads(text)["value"]
 
 
-async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_key(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_key(node, tmp_path):
     await accept_tickets(node)
     async with browser(node, tmp_path) as seen, seen.another_tab() as other:
         await asyncio.gather(seen.open(link(node, "gil")), other.open(link(node, "gil")))
@@ -395,9 +391,7 @@ async def test_link_keeps_its_player_in_the_game_across_tabs_renewals_and_a_new_
         await seen.shows(PROMPT)
 
 
-async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(node, tmp_path):
     await accept_tickets(node)
     (tmp_path / "ca.crt").write_text(node.authority.pem)
     key_file = tmp_path / "lea.pem"
@@ -443,9 +437,7 @@ async def test_player_moves_with_the_key_file_to_a_program_and_another_browser(
         await seen.shows("#view", "PLUM")
 
 
-async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_phone(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_phone(node, tmp_path):
     issuer, signing_key = f"http://127.0.0.1:{free_port()}", ec.generate_private_key(ec.SECP256R1())
     settings = {"issuer": issuer, "audience": WORLD, "claims": {"sub": "*"}}
     key_set = json.dumps({"keys": [jwt.algorithms.ECAlgorithm.to_jwk(signing_key.public_key(), as_dict=True)]})
@@ -487,9 +479,7 @@ async def test_account_behind_a_sign_on_proxy_waits_for_the_issuer_and_fits_a_ph
 
 
 @needs_nodejs
-async def test_typescript_client_takes_its_id_from_a_link_and_replaces_its_key(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_typescript_client_takes_its_id_from_a_link_and_replaces_its_key(node, tmp_path):
     await accept_tickets(node)
     program = f"""{constants(node)}
 const [link, keyFile] = {json.dumps([link(node, "ida"), str(tmp_path / "ida.pem")])};
@@ -534,9 +524,7 @@ print((await own.view()).views.vault.shouted);
 
 
 @needs_nodejs
-async def test_typescript_key_change_survives_a_crash_before_any_write_or_request(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_typescript_key_change_survives_a_crash_before_any_write_or_request(node, tmp_path):
     await accept_tickets(node)
     key_file, ticket = tmp_path / "jo.pem", link(node, "jo").partition("=")[2]
     program = f"""{constants(node)}
@@ -571,9 +559,7 @@ await jo.rekey();
 
 
 @needs_nodejs
-async def test_typescript_client_rereads_its_token_file_when_its_requests_are_cut(
-    node: ProtectedNode, tmp_path: Path
-) -> None:
+async def test_typescript_client_rereads_its_token_file_when_its_requests_are_cut(node, tmp_path):
     await accept_tickets(node)
     token_file, renewed = tmp_path / "token", TicketKey.generate()
     token_file.write_text(link(node, "kay").partition("=")[2])

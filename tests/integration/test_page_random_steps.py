@@ -3,8 +3,6 @@
 ``PAGE_SEED=7`` runs that seed instead of the fixed one, and ``PAGE_STEPS=300`` sets the number of steps.
 """
 
-from __future__ import annotations
-
 import contextlib
 import os
 import random
@@ -57,11 +55,11 @@ async def take_steps(folder: Path, seed: int, count: int) -> Walk:
         return walk
 
 
-async def test_page_shows_only_true_numbers_and_results_during_random_steps(tmp_path: Path) -> None:
+async def test_page_shows_only_true_numbers_and_results_during_random_steps(tmp_path):
     walk = await take_steps(tmp_path, SEED, STEPS)
     assert walk.checked == set(CHECKS), "the steps have not reached every panel"
 
 
 @pytest.mark.long
-async def test_new_steps_find_nothing_untrue_on_the_page(tmp_path: Path, new_seed: int) -> None:
+async def test_new_steps_find_nothing_untrue_on_the_page(tmp_path, new_seed):
     await take_steps(tmp_path, new_seed, LONG_STEPS)

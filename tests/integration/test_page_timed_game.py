@@ -126,7 +126,7 @@ async def set_notes(seen: Chromium, **fields: Any) -> None:
     await seen.shows(f"{RESULT}.good")
 
 
-async def test_view_and_button_are_on_the_first_screen_of_a_phone(game: Game) -> None:
+async def test_view_and_button_are_on_the_first_screen_of_a_phone(game):
     seen = await game.open_as_player()
     await seen.shows("#tables", "010")
     assert await seen.run("view.querySelectorAll('dd').length") == 8
@@ -142,7 +142,7 @@ async def test_view_and_button_are_on_the_first_screen_of_a_phone(game: Game) ->
     await set_notes(seen)
 
 
-async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: Game) -> None:
+async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game):
     seen = await game.open_as_player(WRONG_CLOCK)
     await seen.shows("#view", "timeout_ms 600,000", "GMT+5:30")
     await seen.shows("#tables td time", "GMT+5:30")
@@ -178,7 +178,7 @@ async def test_deadline_in_unix_time_counts_down_by_the_time_of_the_world(game: 
         await game.local.control().time({"do": "run"})
 
 
-async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_connection(game: Game) -> None:
+async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_connection(game):
     seen = await game.open_as_player()
     async with game.local.client("aurora-gateway-0") as client:  # each node notices a pause at its own moment
         deadline_ms = (await client.player_world())["clock_ms"] + 300_000
@@ -203,7 +203,7 @@ async def test_deadline_on_the_clock_waits_in_a_pause_and_is_unknown_without_a_c
     await set_notes(await game.open_as_player())
 
 
-async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: Game) -> None:
+async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game):
     seen = await game.open_as_player()
     for amount, shown in ((5000, [f"{RESULT}.bad", "only 1000 coins"]), (5, [f"{RESULT}.good"])):
         await submit(seen, amount=amount)
@@ -216,7 +216,7 @@ async def test_result_is_beside_the_button_and_a_reload_keeps_the_action(game: G
     await seen.shows("#action-form [name=fields]")
 
 
-async def test_each_tap_without_a_connection_waits_visibly_and_gets_its_own_result(game: Game) -> None:
+async def test_each_tap_without_a_connection_waits_visibly_and_gets_its_own_result(game):
     seen = await game.open_as_player(SWITCHABLE_NETWORK)
     await seen.run("window.isOffline = true")
     await seen.put("[name=remark]", "mine")
@@ -232,7 +232,7 @@ async def test_each_tap_without_a_connection_waits_visibly_and_gets_its_own_resu
     assert await seen.run("document.querySelector('[name=remark]').value") == ""
 
 
-async def test_tap_from_an_earlier_phase_is_sent_only_after_a_question(game: Game) -> None:
+async def test_tap_from_an_earlier_phase_is_sent_only_after_a_question(game):
     seen = await game.open_as_player(SWITCHABLE_NETWORK)
     await set_notes(seen, phase="night")
     await seen.shows("#view", "night")
@@ -259,7 +259,7 @@ async def test_tap_from_an_earlier_phase_is_sent_only_after_a_question(game: Gam
     await seen.shows(f"{RESULT}.old", "amount 42")
 
 
-async def test_player_reaches_events_from_long_ago(game: Game) -> None:
+async def test_player_reaches_events_from_long_ago(game):
     seen = await game.open_as_player(LONG_ABSENCE)
     await seen.shows("#own-pager button", "Older")
     assert "sold" not in await seen.run("events.innerText")
@@ -268,7 +268,7 @@ async def test_player_reaches_events_from_long_ago(game: Game) -> None:
     await seen.shows("#own-pager", "Blocks 1 to")
 
 
-async def test_player_bids_and_scrolls_the_events_with_the_keyboard(game: Game) -> None:
+async def test_player_bids_and_scrolls_the_events_with_the_keyboard(game):
     seen = await game.open_as_player()
 
     async def tab_to(selector: str) -> None:
@@ -289,7 +289,7 @@ async def test_player_bids_and_scrolls_the_events_with_the_keyboard(game: Game) 
     await seen.waits_for("events.scrollTop", "the events have scrolled")
 
 
-async def test_owner_sees_each_row_once_and_charts_of_the_prices_and_of_every_change(game: Game) -> None:
+async def test_owner_sees_each_row_once_and_charts_of_the_prices_and_of_every_change(game):
     seen = await game.open_as_owner()
     await seen.shows("#modules .chart", f"high {max(PRICES)} low {min(PRICES)}")
     assert await is_on_first_screen(seen, "#modules .chart")
@@ -307,7 +307,7 @@ async def test_owner_sees_each_row_once_and_charts_of_the_prices_and_of_every_ch
     assert (path.count("V"), "L" in path) == (len(PRICES), False)
 
 
-async def test_overtaken_status_does_not_look_like_a_replay(game: Game) -> None:
+async def test_overtaken_status_does_not_look_like_a_replay(game):
     async with game.seen.running_first(FAST_POLLS):
         seen = await game.open_as_owner()
     await seen.shows("#state[data-leader]")
@@ -316,7 +316,7 @@ async def test_overtaken_status_does_not_look_like_a_replay(game: Game) -> None:
     assert "replaying" not in await seen.run("state.innerText")
 
 
-async def test_axe_finds_nothing_on_either_page(game: Game) -> None:
+async def test_axe_finds_nothing_on_either_page(game):
     if shutil.which("npm") is None:
         pytest.skip("npm is not installed; Node.js 26 or newer has it")
     axe = (install_packages() / "node_modules/axe-core/axe.min.js").read_text()

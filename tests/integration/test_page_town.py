@@ -84,7 +84,7 @@ async def map_has(seen: Page, *texts: str, lacks: str = "", colour: str = "") ->
 
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
-async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_path: Path, browser: type[Page]) -> None:
+async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_path, browser):
     async with visiting(town(tmp_path), browser) as (seen, site):
         (governor,) = WorldDir(site.local.data).signers("aurora-governance").values()
         helper = Agent(governor, world_id="aurora", actor_id="dev-town")
@@ -115,7 +115,7 @@ async def test_map_shows_appearance_speech_and_places_live_and_in_history(tmp_pa
             await seen.shows("#empty")
 
 
-async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path) -> None:
+async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path):
     async with visiting(town(tmp_path)) as (seen, site):
         await populate(site.gateway, 150)
         await seen.open(site.link)
@@ -146,7 +146,7 @@ async def test_table_sorts_all_agents_and_its_numbers_open_charts(tmp_path: Path
         await seen.shows("#details", "last 153 high 153 low 0")
 
 
-async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_path: Path) -> None:
+async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
         async with site.agent("ada") as ada:
             people = [Agent(ada.agent.signer, world_id="aurora", actor_id=f"p{number:04}") for number in range(1001)]
@@ -160,7 +160,7 @@ async def test_large_table_renders_its_hundred_rows_only_after_scrolling(tmp_pat
         await seen.shows("#agents > div:last-child", "p0098")
 
 
-async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(tmp_path: Path) -> None:
+async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(tmp_path):
     async with visiting(town(tmp_path)) as (seen, site):
         async with site.agent("far") as far:
             people = [Agent(far.agent.signer, world_id="aurora", actor_id=f"p{number}") for number in range(81)]
@@ -188,7 +188,7 @@ async def test_phone_layout_labels_agents_and_preselects_the_most_common_action(
         assert await seen.run("kind.value") == "town.earn"
 
 
-async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path: Path) -> None:
+async def test_map_is_drawn_at_the_maximum_coordinates(tmp_path):
     async with visiting(LocalWorld(tmp_path, world(1))) as (seen, site):
         async with site.agent("ada") as ada:
             await ada.register(MAX_COORDINATE, MAX_COORDINATE)
@@ -210,7 +210,7 @@ async def taxed_url(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[s
         yield f"{gateway}/#token={local.token}"
 
 
-async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Path, taxed_url: str) -> None:
+async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path, taxed_url):
     async with visiting(town(tmp_path)) as (seen, free):
         await seen.call("Page.setDownloadBehavior", behavior="allow", downloadPath=str(tmp_path))
         await populate(free.gateway, 4)
@@ -236,7 +236,7 @@ async def test_page_compares_a_world_with_a_file_saved_from_another(tmp_path: Pa
         assert "-" not in await seen.run("location.hash"), "the address names no block of another world"
 
 
-async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path: Path, taxed_url: str) -> None:
+async def test_loading_notice_disappears_without_dismissing_other_notices(tmp_path, taxed_url):
     async with page(tmp_path, Chromium) as seen:
         await seen.open(taxed_url)
         await seen.shows("#agents > div", "p002")

@@ -1,7 +1,5 @@
 """Viewing an in-process world, an archive and an observed world on the web page."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -17,7 +15,6 @@ from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_cli.world_view import observe_command
@@ -63,9 +60,7 @@ def url_in(line: bytes) -> str:
 
 
 @pytest.mark.parametrize("native", [False, True])
-async def test_page_follows_an_in_process_world_while_it_runs(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str], native: bool
-) -> None:
+async def test_page_follows_an_in_process_world_while_it_runs(tmp_path, capfd, native):
     run = pond(tmp_path, native=native)
     ada = run.agent("ada")
     with contextlib.closing(run.show()) as shown:
@@ -87,14 +82,14 @@ async def test_page_follows_an_in_process_world_while_it_runs(
         socket.create_connection(("127.0.0.1", urlsplit(shown.url).port))
 
 
-def test_show_reports_a_port_in_use(capfd: pytest.CaptureFixture[str], text_snapshot: SnapshotAssertion) -> None:
+def test_show_reports_a_port_in_use(capfd, text_snapshot):
     with socket.create_server(("127.0.0.1", 0)) as taken, pytest.raises(NotAvailable) as caught:
         World().show(port=taken.getsockname()[1])
     assert str(caught.value) == text_snapshot
     assert os.strerror(errno.EADDRINUSE) in capfd.readouterr().err
 
 
-async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path) -> None:
+async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path):
     ours, its = pty.openpty()
     script = "from agentworld.world import World\nworld = World()\nworld.show()\nworld.agent('ada')"
     env = {**os.environ, "TMPDIR": str(tmp_path)}
@@ -115,9 +110,7 @@ async def test_script_in_a_terminal_serves_the_page_until_ctrl_c(tmp_path: Path)
     assert (process.returncode, rest, os.listdir(tmp_path)) == (0, b"", [])
 
 
-async def test_show_serves_an_archive_and_rejects_invalid_files(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_show_serves_an_archive_and_rejects_invalid_files(tmp_path, text_snapshot):
     run, archive = pond(tmp_path), tmp_path / "run.tar"
     run.agent("ada")
     run.step(ms=70_000)
@@ -146,7 +139,7 @@ def key_file(folder: Path) -> str:
     return str(folder / "bob.pem")
 
 
-async def test_observer_serves_a_read_only_page(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_observer_serves_a_read_only_page(tmp_path, monkeypatch):
     options = {"following": [], "replaying": ["--replay"]}
     identities = {name: keys.generate() for name in options}
     manifest = world(1, network={"allowedPeers": [peer_id_of(key.public_key) for key in identities.values()]})

@@ -1,13 +1,10 @@
 """Werewolf with the links of ``agentworld share --player``: in Chromium, in Python and in the TypeScript client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import ssl
 from collections.abc import Mapping
 from contextlib import AsyncExitStack
-from pathlib import Path
 from typing import Any
 
 from agentworld_client import keys
@@ -67,7 +64,7 @@ def assignment(agent_id: str, **change: Any) -> dict[str, Any]:
 
 
 @needs_nodejs
-async def test_two_browsers_and_five_programs_finish_a_game_while_an_eighth_player_is_banned(tmp_path: Path) -> None:
+async def test_two_browsers_and_five_programs_finish_a_game_while_an_eighth_player_is_banned(tmp_path):
     async with LocalWorld(tmp_path, *manifests()) as local, AsyncExitStack() as stack:
         await local.up()
         shared = await share(local, "--at", "127.0.0.1", "--player", ",".join([*VILLAGE, "mallory", "ivy"]))

@@ -1,7 +1,5 @@
 """`agentworld verify` with real worker processes: their results count, and they never outlive the command."""
 
-from __future__ import annotations
-
 import json
 import os
 import signal
@@ -82,7 +80,7 @@ def compare_jobs(*words) -> int:
     return one.exit_code
 
 
-def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results, caplog, monkeypatch) -> None:
+def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results, caplog, monkeypatch):
     # Workers start from the snapshots in the index, which so short an archive would not have.
     monkeypatch.setattr(archive_index, "MIN_BLOCKS", RANGE_BLOCKS)
     monkeypatch.setattr(archive_index, "is_worth_keeping", lambda **_: True)
@@ -100,12 +98,12 @@ def test_workers_verify_a_data_directory_and_an_archive(data, tmp_path, results,
     assert not caplog.records, "the index is intact"
 
 
-def test_an_archive_that_is_long_enough_for_workers_gets_an_index(long_data, tmp_path) -> None:
+def test_an_archive_that_is_long_enough_for_workers_gets_an_index(long_data, tmp_path):
     assert invoke("export", tmp_path / "world.tar", "--source", long_data).exit_code == 0
     assert archive_index.is_index(archive_index.index_path(tmp_path / "world.tar"))
 
 
-def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_path, results) -> None:
+def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_path, results):
     damaged = write_data_dir(tmp_path / "data", chain, chain.bundles)
     with WorldFile(damaged / "world.sqlite") as world:
         world.delete([chain.bundles[3 * RANGE_BLOCKS + 8].block.action_root])
@@ -113,7 +111,7 @@ def test_damage_in_the_range_of_a_worker_is_reported_as_by_one_job(chain, tmp_pa
     assert results == [True, True, False]
 
 
-def test_a_worker_that_cannot_open_the_source_exits(caplog) -> None:
+def test_a_worker_that_cannot_open_the_source_exits(caplog):
     setup = range_workers.WorkerSetup(partial(open_source, "/no/such/directory"))
     with closing(range_workers.RangeWorkers(setup, "", [])) as workers:
         workers.start(1)
@@ -148,7 +146,7 @@ def is_gone(process: psutil.Process) -> bool:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
-def test_no_worker_outlives_the_command(long_data, tmp_path, number) -> None:
+def test_no_worker_outlives_the_command(long_data, tmp_path, number):
     with blocked_audit(long_data, tmp_path) as (command, workers):
         assert workers
         os.killpg(command.pid, number)
@@ -159,7 +157,7 @@ def test_no_worker_outlives_the_command(long_data, tmp_path, number) -> None:
         wait_until(lambda: all(map(is_gone, workers)), "the workers have ended")
 
 
-def test_the_command_does_the_work_of_a_killed_worker(long_data, tmp_path, long_chain) -> None:
+def test_the_command_does_the_work_of_a_killed_worker(long_data, tmp_path, long_chain):
     with blocked_audit(long_data, tmp_path) as (command, workers):
         for worker in workers:
             worker.kill()
@@ -170,7 +168,7 @@ def test_the_command_does_the_work_of_a_killed_worker(long_data, tmp_path, long_
     assert b"--jobs" in errors
 
 
-def test_the_parts_of_the_example_job_add_up(data, chain, tmp_path) -> None:
+def test_the_parts_of_the_example_job_add_up(data, chain, tmp_path):
     job = yaml.safe_load((readme.ROOT / "examples/audit/job.yaml").read_text())["spec"]
     (container,) = job["template"]["spec"]["containers"]
     script = container["command"][-1].replace("agentworld verify", f"{' '.join(CLI)} verify {data}")

@@ -4,8 +4,6 @@ Both shells run interactively, as in a terminal. There, zsh has no comments, ref
 reads `$NAME:h` as a modifier. The PATH is empty, so no program runs: each shell only records the words of the command.
 """
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess
@@ -74,7 +72,7 @@ def shell_commands(page: str) -> str:
     return "".join(blocks)
 
 
-def test_every_shell_block_means_the_same_in_bash_and_zsh() -> None:
+def test_every_shell_block_means_the_same_in_bash_and_zsh():
     listed = subprocess.check_output(["git", "ls-files", "*.md"], cwd=readme.ROOT, text=True)
     scripts = {page: script for page in listed.splitlines() if (script := shell_commands(page))}
     assert {"README.md", "docs/getting-started/installation.md"} <= scripts.keys()
@@ -96,5 +94,5 @@ def test_every_shell_block_means_the_same_in_bash_and_zsh() -> None:
         "kubectl patch -p '{\n",
     ],
 )
-def test_a_block_that_cannot_be_pasted_is_found(block: str) -> None:
+def test_a_block_that_cannot_be_pasted_is_found(block):
     assert find_fault(block)

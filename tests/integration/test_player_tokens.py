@@ -1,13 +1,11 @@
 """A local world accepts tickets, and the tokens of a real OpenID provider (the npm package oidc-provider)."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import secrets
 import shutil
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -171,9 +169,7 @@ async def check_listed_issuer(local: LocalWorld, provider: Provider, url: str, *
     assert rows == [(by_subject, "sub", "ada"), (by_client, "client_id", "ada")]
 
 
-async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(
-    provider: Provider, tmp_path: Path, shorten: Callable[..., None]
-) -> None:
+async def test_tokens_of_a_provider_through_a_rollover_and_an_outage(provider, tmp_path, shorten):
     old_key, new_key, curve_key = IssuerKey("RS256"), IssuerKey("RS256"), IssuerKey("ES256")
     ada = provider_agent_id(provider.url, "ada")
     await provider.start(IssuerKey("RS256"))

@@ -1,7 +1,5 @@
 """A world on one machine prunes to a bucket of an S3-compatible server, and all commands still read its history."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import shutil
@@ -44,9 +42,7 @@ async def wait_until_pruned(local: LocalWorld, *node_ids: str) -> None:
     await until(is_pruned, f"{', '.join(node_ids)} keep the blocks after the first page and no others")
 
 
-async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_history_of_a_pruned_world_stays_readable_from_the_bucket(tmp_path, monkeypatch):
     port, identity, actors = free_port(), pyrage.x25519.Identity.generate(), agents(3)
     (tmp_path / "key.txt").write_text(f"{identity}\n")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))

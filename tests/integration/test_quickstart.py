@@ -1,13 +1,8 @@
 """A new user's first steps: start a world without manifests, submit an action, and reset the world."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex
-from pathlib import Path
-
-import pytest
 
 from agentworld_supervisor.status import WorldState
 from tests.integration.worlds import LocalWorld, output_of, run_cli, run_fresh_cli, run_json, world
@@ -29,8 +24,8 @@ async def check_status(gateway: str) -> None:
 
 
 async def test_default_world_starts_detached_and_its_suggested_commands_status_reset_and_down_work(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    tmp_path, monkeypatch
+):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.chdir(tmp_path)
     tried = await run_cli("up", "--dry-run", "--port", "0")

@@ -1,7 +1,5 @@
 """Run the README's rules and its World without a cluster, as written, and compare the output with the README's."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import re
@@ -73,9 +71,7 @@ def matches(shown: str, output: str) -> bool:
 
 
 @pytest.mark.quick
-async def test_readme_rules_example_produces_the_documented_output(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_readme_rules_example_produces_the_documented_output(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "share"))
     monkeypatch.setenv("PATH", sysconfig.get_path("scripts"), prepend=os.pathsep)
     monkeypatch.chdir(tmp_path)
@@ -94,12 +90,12 @@ async def test_readme_rules_example_produces_the_documented_output(
 
 
 @pytest.mark.quick
-def test_readme_shows_the_files_of_its_example() -> None:
+def test_readme_shows_the_files_of_its_example():
     assert (EXAMPLE / "lake.py").read_text(encoding="utf-8").endswith(readme.code_block("Write rules", "python"))
     assert (EXAMPLE / "world.yaml").read_text(encoding="utf-8") == readme.code_block("Create a world", "yaml")
 
 
-async def test_readme_manifests_run_the_rules(tmp_path: Path) -> None:
+async def test_readme_manifests_run_the_rules(tmp_path):
     data = {"lake.py": readme.code_block("Write rules", "python")}
     source = {"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "lake-src"}, "data": data}
     async with LocalWorld(tmp_path, source, *yaml.safe_load_all(readme.code_block("Create a world", "yaml"))) as world:

@@ -1,12 +1,9 @@
 """A local world whose data directory is lost is restored from its bucket alone."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
 import shutil
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -38,7 +35,7 @@ from tests.unit.operator.fake_kube import FakeKube
 SESSION_TOKEN = "temporary"
 
 
-async def test_lost_world_is_restored_from_its_bucket(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_lost_world_is_restored_from_its_bucket(tmp_path, monkeypatch):
     port, identity = free_port(), pyrage.x25519.Identity.generate()
     (tmp_path / "key.txt").write_text(f"# created: today\n{identity}\n", encoding="utf-16")  # as PowerShell does
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))
@@ -144,9 +141,7 @@ async def check_cluster(words: list[str], key: str, manifest: dict[str, Any], re
 
 
 @pytest.mark.parametrize("flags", [["--from-snapshot"], pytest.param([], marks=pytest.mark.long)], ids=["last", "all"])
-async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(
-    tmp_path: Path, flags: list[str], shorten: Callable[..., None]
-) -> None:
+async def test_governance_rekeys_the_validators_when_all_their_keys_are_lost(tmp_path, flags, shorten):
     port, governor = free_port(), generate()
     save(governor, tmp_path / "ada.pem")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))

@@ -1,7 +1,5 @@
 """The manual's rehearsal and its repair, with real processes, a pruned world and the default times."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import shlex
@@ -45,7 +43,7 @@ def copy_own_objects(port: int, problem: str) -> None:
     subprocess.run([Path(sysconfig.get_path("scripts")) / "rclone", *words], env=environment, check=True, timeout=300)
 
 
-async def test_original_refuses_a_drill_and_is_repaired_after_one_that_it_missed(tmp_path: Path) -> None:
+async def test_original_refuses_a_drill_and_is_repaired_after_one_that_it_missed(tmp_path):
     port, identity, actors = free_port(), pyrage.x25519.Identity.generate(), agents(1)
     (tmp_path / "key.txt").write_text(f"{identity}\n")
     (tmp_path / "s3.yaml").write_text(yaml.safe_dump(SECRET))

@@ -1,7 +1,5 @@
 """The stop of a restored world that does not own its backup yet, with real processes and the default times."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -91,7 +89,7 @@ async def check_waiting_world_shows_no_node_as_healthy(worlds: Restored, height:
     await down(worlds.copy, "--skip-takeover")
 
 
-async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(worlds: Restored) -> None:
+async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(worlds):
     saved, height = await worlds.bucket_height(), await register(worlds.copy, "drill")
     lacks = f"the bucket lacks the blocks after {saved}, up to {height}: "
 
@@ -112,7 +110,7 @@ async def test_each_way_to_skip_the_takeover_names_the_blocks_without_a_backup(w
     assert await worlds.bucket_height() == saved
 
 
-async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path: Path) -> None:
+async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path):
     async with Restored(tmp_path, free_port()).original as local:
         await local.up()
         await register(local, "first")
@@ -122,7 +120,7 @@ async def test_stop_fails_if_the_bucket_lacks_blocks(tmp_path: Path) -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(900)
-async def test_stop_takes_the_backup_back_from_an_idle_copy_and_uploads(worlds: Restored) -> None:
+async def test_stop_takes_the_backup_back_from_an_idle_copy_and_uploads(worlds):
     await asyncio.sleep(TAKEOVER_SECONDS)
     await worlds.copy.when(lambda state: state.storage.bucket_complete, "the takeover")
     assert await down(worlds.copy) == ("", "")

@@ -1,7 +1,5 @@
 """Share links: their permissions and lifetime, and access from another host and through a reverse proxy."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -104,9 +102,7 @@ async def check_guest_limits(links: dict[str, str], owner_token: str) -> None:
 
 
 @pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "None"}}], ids=["default", "no tokens"])
-async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(
-    tmp_path: Path, gateway: dict[str, Any], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_each_link_grants_only_its_permissions_and_other_requests_are_denied(tmp_path, gateway, monkeypatch):
     async with LocalWorld(tmp_path, world(1, gateway=gateway)) as local:
         state = await local.up()
         assert not state.shared
@@ -146,9 +142,7 @@ async def test_each_link_grants_only_its_permissions_and_other_requests_are_deni
                 await client.status()
 
 
-async def test_links_survive_a_restart_and_are_revoked_by_renewal(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_links_survive_a_restart_and_are_revoked_by_renewal(tmp_path, monkeypatch):
     async with LocalWorld(tmp_path, world(1)) as local:
         links = (await local.up("--share")).shared
         await local.down()
@@ -193,7 +187,7 @@ async def test_links_survive_a_restart_and_are_revoked_by_renewal(
         assert not list(local.data.glob("share.*"))
 
 
-async def test_logs_of_a_detached_world_contain_no_share_link_and_no_token(tmp_path: Path) -> None:
+async def test_logs_of_a_detached_world_contain_no_share_link_and_no_token(tmp_path):
     data = ("--data", str(tmp_path / "world"))
     try:
         done = await run_cli("up", "--detach", "--share", "--port", "0", *data, "-o", "json")
@@ -208,7 +202,7 @@ async def test_logs_of_a_detached_world_contain_no_share_link_and_no_token(tmp_p
     )
 
 
-async def test_dev_share_prints_a_working_link(tmp_path: Path) -> None:
+async def test_dev_share_prints_a_working_link(tmp_path):
     rules = tmp_path / "rules.py"
     rules.write_text('from agentworld import on\n\n\n@on("town.wave")\ndef wave(state, action):\n    return 1\n')
     async with LocalWorld(tmp_path, world(1)) as local:
@@ -222,9 +216,7 @@ async def test_dev_share_prints_a_working_link(tmp_path: Path) -> None:
             await process.communicate()
 
 
-def test_browser_on_another_host_joins_moves_and_sends_a_message(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_browser_on_another_host_joins_moves_and_sends_a_message(tmp_path, monkeypatch):
     if missing := isolation.prepare() or provide({"chromium": "chromium"}):
         pytest.skip(missing)
     monkeypatch.chdir(ROOT)
@@ -261,7 +253,7 @@ async def behind_proxy(local: LocalWorld, folder: Path) -> AsyncIterator[dict[st
         await caddy.wait()
 
 
-async def test_printed_certificate_is_valid_for_the_current_address(tmp_path: Path) -> None:
+async def test_printed_certificate_is_valid_for_the_current_address(tmp_path):
     async with LocalWorld(tmp_path, world(1)) as local:
         await local.up()
         print_certificate = ("share", "--data", str(local.data), "--certificate")

@@ -1,7 +1,5 @@
 """The recipe in examples/sso works: a real oauth2-proxy signs a user in, and adds a token for a node with TLS."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import contextlib
@@ -139,9 +137,7 @@ async def status_of(browser: aiohttp.ClientSession, url: str, **options: Any) ->
         return response.status
 
 
-async def test_a_signed_in_user_gets_the_role_of_the_token(
-    world: Validators, proxy: str, browser: aiohttp.ClientSession
-) -> None:
+async def test_a_signed_in_user_gets_the_role_of_the_token(world, proxy, browser):
     assert await status_of(browser, f"{world.urls[0]}/v1/status", ssl=world.credentials.tls) == 401
     assert await status_of(browser, f"{proxy}/v1/status") == 401
 
@@ -163,17 +159,13 @@ async def test_a_signed_in_user_gets_the_role_of_the_token(
         assert not stream.content.at_eof(), "the event must arrive while the stream is open"
 
 
-async def test_a_user_of_another_domain_is_refused(
-    provider: Provider, proxy: str, browser: aiohttp.ClientSession
-) -> None:
+async def test_a_user_of_another_domain_is_refused(provider, proxy, browser):
     provider.email = "eve@example.org"
     assert await status_of(browser, f"{proxy}/openapi.json") == 403
     assert await status_of(browser, f"{proxy}/v1/status") == 401
 
 
-async def test_a_forwarded_id_token_gives_each_user_an_agent(
-    provider: Provider, browser: aiohttp.ClientSession, tmp_path: Path
-) -> None:
+async def test_a_forwarded_id_token_gives_each_user_an_agent(provider, browser, tmp_path):
     forwarding = '- claimSource: {claim: id_token, prefix: "Bearer "}'
     assert forwarding in (EXAMPLE / "README.md").read_text()
     settings = tmp_path / "proxy.yaml"

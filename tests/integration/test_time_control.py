@@ -1,7 +1,5 @@
 """Pausing, stepping and speeding up a local world, from the CLI, the hotkeys of ``dev``, and the web page."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import pty
@@ -19,7 +17,7 @@ from agentworld_client.agent import connect
 from agentworld_client.errors import GatewayError
 from agentworld_client.gateway import GatewayClient
 from agentworld_util.clock import unix_ms
-from tests.browser import Chromium, Firefox, Page
+from tests.browser import Chromium, Firefox
 from tests.integration.pages import create_world, visiting
 from tests.integration.worlds import CLI, SECONDS, LocalWorld, run_cli, verify, world
 from tests.waiting import until
@@ -46,9 +44,7 @@ async def head(client: GatewayClient) -> dict[str, Any]:
     return (await client.status())["head"]
 
 
-async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(tmp_path, caplog):
     async with inn(tmp_path, 2) as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
@@ -90,7 +86,7 @@ async def test_pause_blocks_beats_and_actions_until_a_step_or_restart(
 
 
 @pytest.mark.long  # the test of the page also speeds a world up
-async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_restart(tmp_path: Path) -> None:
+async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_restart(tmp_path):
     async with inn(tmp_path, 4, beat="10s") as local:
         gateway = (await local.up()).gateway
         async with connect(gateway, key=keys.generate(), agent="ada") as ada:
@@ -117,7 +113,7 @@ async def test_fast_world_runs_ahead_of_the_wall_clock_and_continues_after_a_res
         await verify(gateway, "--replay")
 
 
-async def test_time_control_takes_the_default_token_and_opens_nothing_else(tmp_path: Path) -> None:
+async def test_time_control_takes_the_default_token_and_opens_nothing_else(tmp_path):
     tokens = [{"name": name, "role": "Submit"} for name in ("default", "team")]
     manifest = world(1, gateway={"access": {"tokens": tokens}})
     async with LocalWorld(tmp_path, manifest) as local, aiohttp.ClientSession() as session:
@@ -157,7 +153,7 @@ async def test_time_control_takes_the_default_token_and_opens_nothing_else(tmp_p
 
 
 @pytest.mark.parametrize("browser", [Chromium, pytest.param(Firefox, marks=pytest.mark.long)])
-async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser: type[Page]) -> None:
+async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path, browser):
     async with visiting(inn(tmp_path), browser) as (seen, site):
         await seen.open(site.link)
         await seen.click("#pause", "Pause world")
@@ -171,7 +167,7 @@ async def test_page_pauses_steps_and_speeds_up_the_world(tmp_path: Path, browser
         await seen.shows("#pace", "5\N{MULTIPLICATION SIGN}")
 
 
-async def test_dev_hotkeys_control_time_and_rules_reload_during_a_pause(tmp_path: Path) -> None:
+async def test_dev_hotkeys_control_time_and_rules_reload_during_a_pause(tmp_path):
     rules = tmp_path / "inn.py"
     rules.write_text(INN)
     ours, its = pty.openpty()

@@ -1,7 +1,5 @@
 """Correct rules and agents pass ``mypy --strict``, and mistakes in the use of a typed table do not."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess
@@ -77,11 +75,11 @@ def project(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def test_the_package_in_the_guide_runs(project: Path) -> None:
+def test_the_package_in_the_guide_runs(project):
     assert World([project / "shop.py"]).agent("ada").act("shop.trade", side="sell").results == {"shop": 110}
 
 
-def test_typed_rules_and_agents_pass_mypy(project: Path) -> None:
+def test_typed_rules_and_agents_pass_mypy(project):
     (project / "tables.py").write_text(TABLES)
     (project / "agents.py").write_text(AGENTS)
     # With the project's settings, mypy can reuse the analysis of the imported packages from `make types`.

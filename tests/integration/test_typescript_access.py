@@ -1,13 +1,10 @@
 """The TypeScript client against a node process with TLS and access control."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
 import os
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -86,9 +83,7 @@ async def run(program: str, **environment: str) -> list[Any]:
 
 
 @pytest.mark.parametrize("source", ["options", "environment"])
-async def test_every_request_carries_the_token_and_trusts_the_ca(
-    node: ProtectedNode, tmp_path: Path, source: str
-) -> None:
+async def test_every_request_carries_the_token_and_trusts_the_ca(node, tmp_path, source):
     (tmp_path / "ca.crt").write_text("\ufeff" + node.authority.pem.replace("\n", "\r\n"))
     environment = {"AGENTWORLD_TOKEN": f"Bearer {TEAM}\n", "AGENTWORLD_CA_FILE": str(tmp_path / "ca.crt")}
     environment["AGENTWORLD_GATEWAY"] = node.url
@@ -110,7 +105,7 @@ print((inspect(me) + JSON.stringify(me)).includes(team));
     assert printed == [[3, 4], True, True, source, False]
 
 
-async def test_denial_is_neither_a_refused_nor_a_lost_action(node: ProtectedNode) -> None:
+async def test_denial_is_neither_a_refused_nor_a_lost_action(node):
     program = f"""{constants(node)} {FAST_RETRIES}
 const who = {{ gateway, ca, world: "aurora", id: "denied", ...(await makeKey()) }};
 const register = (token) => new Agent({{ ...who, token }}).act("agent.register", {{ position: [0, 0] }});
@@ -139,7 +134,7 @@ print((await me.submit((await register(auditors).catch((error) => error)).action
     assert is_resubmitted
 
 
-async def test_stream_survives_a_rotation_and_ends_with_a_revocation(node: ProtectedNode, tmp_path: Path) -> None:
+async def test_stream_survives_a_rotation_and_ends_with_a_revocation(node, tmp_path):
     token_file, rotated = tmp_path / "token", "rotated-0123456789abcdef"
     token_file.write_text(f"{AUDITORS}\n")
     program = f"""{constants(node)} {FAST_RETRIES}
@@ -183,7 +178,7 @@ print(await failure(watch()));
             await process.wait()
 
 
-async def test_token_function_is_asked_again_once_after_a_denial(node: ProtectedNode) -> None:
+async def test_token_function_is_asked_again_once_after_a_denial(node):
     program = f"""{constants(node)}
 const tokens = ["stale-0123456789abcdef"];
 print((await get(`${{gateway}}/v1/status`, {{ ca, token: async () => tokens.pop() ?? team }})).world_id);
@@ -196,7 +191,7 @@ print(calls);
     assert denial.startswith("AccessDenied")
 
 
-async def test_certificate_is_always_verified(node: ProtectedNode, tmp_path: Path) -> None:
+async def test_certificate_is_always_verified(node, tmp_path):
     program = f"""{constants(node)}
 for (const other of ["", {json.dumps(Authority().pem)}, "ca.crt", undefined])
   print(await failure(follow({{ gateway, token: team, ca: other }}).next()));
@@ -220,7 +215,7 @@ for (const other of ["", {json.dumps(Authority().pem)}, "ca.crt", undefined])
     assert outcome == "ok"
 
 
-async def test_token_reaches_neither_the_target_of_a_redirect_nor_the_host_of_a_share_link() -> None:
+async def test_token_reaches_neither_the_target_of_a_redirect_nor_the_host_of_a_share_link():
     received: list[tuple[str, str | None]] = []
 
     async def record(request: web.Request) -> web.Response:

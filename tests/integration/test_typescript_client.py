@@ -1,7 +1,5 @@
 """The npm package for TypeScript and JavaScript, installed from its tarball and run against a real world."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import functools
@@ -41,7 +39,7 @@ def install_package(parent: Path) -> Path:
     return folder
 
 
-async def test_example_agent_acts_in_a_world_and_verifies_its_head(project: Path, tmp_path: Path) -> None:
+async def test_example_agent_acts_in_a_world_and_verifies_its_head(project, tmp_path):
     async with LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         assert state.gateway is not None
@@ -59,7 +57,7 @@ async def test_example_agent_acts_in_a_world_and_verifies_its_head(project: Path
     assert report["height"] == height
 
 
-async def test_browser_example_acts_and_verifies_from_another_server(project: Path, tmp_path: Path) -> None:
+async def test_browser_example_acts_and_verifies_from_another_server(project, tmp_path):
     async with page(tmp_path, Chromium) as seen, LocalWorld(tmp_path, world(1)) as local:
         state = await local.up()
         async with served(project, str(state.gateway)) as address:
@@ -86,7 +84,7 @@ async def served(project: Path, gateway: str) -> AsyncIterator[str]:
         await process.wait()
 
 
-def test_examples_type_check(project: Path) -> None:
+def test_examples_type_check(project):
     tools = install_build_tools() / "node_modules"
     shutil.copytree(PACKAGE / "examples", project / "examples")
     run("npm", "pkg", "set", "type=module", cwd=project)
@@ -100,9 +98,7 @@ def test_examples_type_check(project: Path) -> None:
     [("5.4.5", ("nodenext", "bundler", "node10")), ("7.1.2", ("nodenext", "bundler"))],
 )
 @pytest.mark.long
-def test_old_and_new_typescript_versions_accept_the_types(
-    project: Path, version: str, resolutions: tuple[str, ...]
-) -> None:
+def test_old_and_new_typescript_versions_accept_the_types(project, version, resolutions):
     run("npm", "install", *QUIET, f"typescript@{version}", "@types/node@20", cwd=project)
     run("npm", "pkg", "set", "type=module", cwd=project)
     (project / "ivy.ts").write_text(

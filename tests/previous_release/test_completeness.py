@@ -1,7 +1,5 @@
 """Each block and file of the previous release is run, checked, or left out for a reason that is stated here."""
 
-from __future__ import annotations
-
 import re
 from collections import Counter
 from fnmatch import fnmatchcase

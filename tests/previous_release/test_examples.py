@@ -1,7 +1,5 @@
 """The examples of the previous release work with the current code, except those that breaks.toml lists."""
 
-from __future__ import annotations
-
 import shutil
 
 import pytest

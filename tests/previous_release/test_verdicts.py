@@ -1,7 +1,5 @@
 """The checks notice a break, and the list must name exactly the failures."""
 
-from __future__ import annotations
-
 import pytest
 
 import agentworld.world

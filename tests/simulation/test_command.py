@@ -1,7 +1,5 @@
 """The output and exit status of `make simulate`."""
 
-from __future__ import annotations
-
 import re
 
 import pytest
@@ -21,7 +19,7 @@ def last_line(capsys: pytest.CaptureFixture[str]) -> tuple[str, str]:
 
 
 @pytest.mark.slow
-def test_run_of_several_seeds_ends_with_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
+def test_run_of_several_seeds_ends_with_a_summary(capsys):
     assert main(["--seeds", "2", "--from", "40"]) == 0
     printed, summary = last_line(capsys)
     assert SUMMARY.fullmatch(summary)
@@ -29,7 +27,7 @@ def test_run_of_several_seeds_ends_with_a_summary(capsys: pytest.CaptureFixture[
     assert "reached: " in printed
 
 
-def test_help_lists_faults_and_oracles(capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_faults_and_oracles(capsys):
     with pytest.raises(SystemExit) as exited:
         main(["--help"])
     assert exited.value.code == 0
@@ -38,7 +36,7 @@ def test_help_lists_faults_and_oracles(capsys: pytest.CaptureFixture[str]) -> No
     assert "  AGREEMENT             one committed block for a height, for ever\n" in printed
 
 
-def test_violation_prints_its_seed_and_the_command_to_reproduce_it(capsys: pytest.CaptureFixture[str]) -> None:
+def test_violation_prints_its_seed_and_the_command_to_reproduce_it(capsys):
     assert main(["--seed", "0", "--bug", "counts-a-vote-twice"]) == 1
     printed, summary = last_line(capsys)
     assert "VIOLATION seed 0: CERTIFICATE: " in printed
@@ -46,7 +44,7 @@ def test_violation_prints_its_seed_and_the_command_to_reproduce_it(capsys: pytes
     assert " violations=1 seeds=1 " in summary
 
 
-def test_unknown_bug_name_is_rejected_with_the_valid_names(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unknown_bug_name_is_rejected_with_the_valid_names(capsys):
     with pytest.raises(SystemExit) as exited:
         main(["--seed", "0", "--bug", "is-late"])
     assert exited.value.code == 2
@@ -56,9 +54,7 @@ def test_unknown_bug_name_is_rejected_with_the_valid_names(capsys: pytest.Captur
 
 
 @pytest.mark.parametrize("words", [("--bug", "counts-a-vote-twice"), ("--shrink",), ("--trace", "1")])
-def test_single_seed_options_are_rejected_without_a_seed(
-    words: tuple[str, ...], capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_single_seed_options_are_rejected_without_a_seed(words, capsys):
     with pytest.raises(SystemExit) as exited:
         main(["--seeds", "3", *words])
     assert exited.value.code == 2

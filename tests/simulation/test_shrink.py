@@ -1,7 +1,5 @@
 """Shrinking shortens a failing run without changing the failure, and histories are readable."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 
@@ -19,7 +17,7 @@ LONG = 150
 
 
 @pytest.mark.slow
-def test_shrinking_halves_the_history_and_keeps_the_violation() -> None:
+def test_shrinking_halves_the_history_and_keeps_the_violation():
     bug = SIMULATOR.bug("votes-against-its-lock")
     assert bug is not None
     setup = dataclasses.replace(setup_of(bug), history=True)
@@ -40,12 +38,12 @@ def is_long(run: Run) -> bool:
 
 
 @pytest.mark.slow
-def test_passing_run_is_not_shrunk() -> None:
+def test_passing_run_is_not_shrunk():
     assert shrink(functools.partial(run_seed, 0), Setup()) is None
 
 
 @pytest.mark.slow
-def test_history_lists_commits_and_votes_in_chronological_order() -> None:
+def test_history_lists_commits_and_votes_in_chronological_order():
     run = run_seed(0, Setup(history=True))
     lines = list(run.world.kernel.history.lines())
     assert any(" commits " in line for line in lines)
@@ -54,5 +52,5 @@ def test_history_lists_commits_and_votes_in_chronological_order() -> None:
     assert times == sorted(times)
 
 
-def test_recording_the_history_does_not_change_the_run() -> None:
+def test_recording_the_history_does_not_change_the_run():
     assert run_seed(5).world.kernel.events == run_seed(5, Setup(history=True)).world.kernel.events

@@ -3,8 +3,6 @@
 A failure prints its seed. `make simulate SEED=<seed> TRACE=1` reproduces the run.
 """
 
-from __future__ import annotations
-
 import pytest
 
 from tests.simulation.hash_seeds import outputs_by_hash_seed
@@ -52,27 +50,27 @@ def check_seeds(first: int, count: int) -> None:
             )
 
 
-def test_consensus_is_safe_under_faults_and_recovers_afterwards(sim_seed: int) -> None:
+def test_consensus_is_safe_under_faults_and_recovers_afterwards(sim_seed):
     check_seeds(sim_seed * WORLDS_PER_SEED, WORLDS_PER_SEED)
 
 
 @pytest.mark.long
-def test_new_worlds_violate_no_oracle(new_seed: int) -> None:
+def test_new_worlds_violate_no_oracle(new_seed):
     check_seeds(new_seed, 200)
 
 
 @pytest.mark.parametrize("validators", [2, 3, 4, 7])
-def test_validators_that_lose_their_disks_never_sign_twice(validators: int, sim_seed: int) -> None:
+def test_validators_that_lose_their_disks_never_sign_twice(validators, sim_seed):
     run = run_seed(sim_seed, Setup(adjust=losing_disks(validators)))
     assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
 
 
-def test_rounds_that_are_given_up_wrongly_cost_only_time(sim_seed: int) -> None:
+def test_rounds_that_are_given_up_wrongly_cost_only_time(sim_seed):
     run = run_seed(sim_seed, Setup(adjust=taking_turns_with_misjudgements))
     assert run.violation is None, "\n".join([str(run.violation), *run.world.kernel.history.lines()])
 
 
-def test_runs_do_not_depend_on_the_python_hash_seed() -> None:
+def test_runs_do_not_depend_on_the_python_hash_seed():
     """Set order and object ids differ between processes, and must not affect a run."""
     code = (
         "from tests.simulation.shortcuts import install; install(setattr)\n"
@@ -102,7 +100,7 @@ KINDS = (
 )
 
 
-def test_every_fault_lie_and_rare_state_is_reached() -> None:
+def test_every_fault_lie_and_rare_state_is_reached():
     """The oracles prove nothing about states that the simulator never reaches."""
     missing = set(REACHED)
     for seed in range(150):

@@ -1,8 +1,5 @@
 """The supervisor and the operator report the same conditions for a world in the same situation."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -34,9 +31,7 @@ SITUATIONS: dict[str, tuple[dict[str, Any], str, str]] = {
 
 
 @pytest.mark.parametrize("name", few_of(SITUATIONS, 2))
-async def test_supervisor_and_operator_report_the_same_conditions(
-    tmp_path: Path, name: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_supervisor_and_operator_report_the_same_conditions(tmp_path, name, monkeypatch):
     monkeypatch.setattr(FakeProcess, "started_recently", False)
     happens, kind, reason = SITUATIONS[name]
     machine = await settled_machine(tmp_path, resource("World", "aurora", validators={"replicas": 4}, **SPEC))

@@ -1,14 +1,11 @@
 """The table in ``tests/background_tasks.py`` lists exactly the tasks that run, and a real guard for each."""
 
-from __future__ import annotations
-
 import ast
 import asyncio
 import functools
 import subprocess
 import sys
 from collections import Counter
-from pathlib import Path
 
 import pytest
 
@@ -61,7 +58,7 @@ async def find_task_names(node: Node) -> set[str]:
     return {task.get_name() for task in tasks - {run}}
 
 
-async def test_every_task_of_a_node_has_a_guard(tmp_path: Path, silent_address: str) -> None:
+async def test_every_task_of_a_node_has_a_guard(tmp_path, silent_address):
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=NEW_WORLD, lease=LeaseConfig())
     material.write_peers({"absent": int(silent_address.rpartition(":")[2])})
     material.write_settings({"reconcileLease": str(tmp_path / "reconcile"), "replayLease": str(tmp_path / "replay")})
@@ -74,7 +71,7 @@ async def test_every_task_of_a_node_has_a_guard(tmp_path: Path, silent_address: 
 
 @pytest.mark.slow
 @pytest.mark.real_time  # libp2p runs in a thread
-async def test_every_task_of_the_libp2p_host_has_a_guard() -> None:
+async def test_every_task_of_the_libp2p_host_has_a_guard():
     from tests.integration.network.support import group  # importing libp2p would slow down `make test`
 
     async with group("both") as networks:
@@ -82,7 +79,7 @@ async def test_every_task_of_the_libp2p_host_has_a_guard() -> None:
         assert {task.coro.__name__ for task in network.libp2p._session._nursery.child_tasks} == LIBP2P.keys(), ADVICE
 
 
-async def test_every_task_of_the_operator_has_a_guard(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_every_task_of_the_operator_has_a_guard(monkeypatch):
     monkeypatch.setattr(watches, "_run_in_thread", lambda _kopf: asyncio.Event().wait())
     controller = create_controller(await running(1))
     serving = asyncio.create_task(app._serve(controller, Counter(), Settings(http_port=0)))
@@ -102,7 +99,7 @@ def is_pytestmark(statement: ast.stmt) -> bool:
     return isinstance(statement, ast.Assign) and ast.unparse(statement.targets[0]) == "pytestmark"
 
 
-def test_every_guard_exists_and_is_not_long() -> None:
+def test_every_guard_exists_and_is_not_long():
     assert len(GUARDS) == len(NODE) + len(LIBP2P) + len(OPERATOR), "two tasks have the same name"
     for task, guard in GUARDS.items():
         file, *names = guard.split("::")
@@ -117,7 +114,7 @@ def test_every_guard_exists_and_is_not_long() -> None:
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-def test_every_guard_fails_without_its_task() -> None:
+def test_every_guard_fails_without_its_task():
     command = [sys.executable, "-m", "tests.background_tasks"]
     result = subprocess.run(command, cwd=TESTS.parent, capture_output=True, text=True, check=False)
     guarded = [line.removesuffix(": guarded") for line in result.stdout.splitlines() if line.endswith(": guarded")]

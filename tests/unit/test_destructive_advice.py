@@ -1,7 +1,5 @@
 """Every message that advises deleting or overwriting data must have a test showing that the advice loses nothing."""
 
-from __future__ import annotations
-
 import ast
 import re
 from collections.abc import Iterator
@@ -162,7 +160,7 @@ def texts(source: ast.Module) -> Iterator[str]:
             yield node.value
 
 
-def test_every_destructive_advice_is_listed_with_a_test_or_as_harmless() -> None:
+def test_every_destructive_advice_is_listed_with_a_test_or_as_harmless():
     found = [
         (path.relative_to(ROOT), text)
         for part in ("node", "operator")

@@ -1,11 +1,8 @@
 """Listing the packages in a release image, for its software bill of materials."""
 
-from __future__ import annotations
-
 import io
 import json
 import tarfile
-from pathlib import Path
 
 from image_contents import components, read_metadata_files
 
@@ -21,7 +18,7 @@ def tar(files: dict[str, str | bytes]) -> bytes:
     return data.getvalue()
 
 
-def test_components_include_debian_python_and_bundled_packages_but_not_deleted_ones(tmp_path: Path) -> None:
+def test_components_include_debian_python_and_bundled_packages_but_not_deleted_ones(tmp_path):
     site = "opt/agent-world/lib/python3.11/site-packages"
     openssl = {"components": [{"name": "openssl", "version": "4.0", "purl": "pkg:generic/openssl@4.0?download_url=x"}]}
     base = tar(

@@ -1,7 +1,5 @@
 """Each page of the manual that a message, a description or a docstring names exists."""
 
-from __future__ import annotations
-
 import re
 import subprocess
 

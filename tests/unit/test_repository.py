@@ -1,7 +1,5 @@
 """Project conventions that no linter enforces, checked across the repository."""
 
-from __future__ import annotations
-
 import ast
 import functools
 import re
@@ -95,7 +93,7 @@ def sleeps(nodes: Iterable[ast.AST]) -> Iterator[int]:
 
 
 @pytest.mark.slow
-def test_core_imports_only_allowlisted_pure_modules() -> None:
+def test_core_imports_only_allowlisted_pure_modules():
     impure = [
         f"{place(path, line)} imports {module}"
         for path, nodes in parsed("node/agentworld_core")
@@ -106,7 +104,7 @@ def test_core_imports_only_allowlisted_pure_modules() -> None:
 
 
 @pytest.mark.slow
-def test_core_does_not_generate_keys_or_random_bytes() -> None:
+def test_core_does_not_generate_keys_or_random_bytes():
     """`cryptography` and `nacl` are allowed imports, but their randomness may be used only outside the core."""
     generated = [
         place(path, node.lineno)
@@ -137,7 +135,7 @@ def nondeterminism(node: ast.AST) -> Iterator[str]:
 
 
 @pytest.mark.slow
-def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
+def test_core_does_not_depend_on_floats_or_on_the_order_of_sets():
     # These calls are in __hash__ methods and do not affect any ordering.
     allowed = {f"node/agentworld_core/{name}.py: a call of hash" for name in ("world/tree", "dataclass")}
     # These calls only convert a client's number, which is rounded in the same way on every machine.
@@ -151,11 +149,11 @@ def test_core_does_not_depend_on_floats_or_on_the_order_of_sets() -> None:
     assert found == allowed, "every node must come to the same state\n" + "\n".join(sorted(found - allowed))
 
 
-def test_operator_directory_is_not_a_package() -> None:
+def test_operator_directory_is_not_a_package():
     assert not (ROOT / "operator" / "__init__.py").exists(), "it would hide the standard library's operator"
 
 
-def test_tests_do_not_sleep_in_real_time() -> None:
+def test_tests_do_not_sleep_in_real_time():
     with_virtual_time = (f"{ROOT}/tests/unit/", f"{ROOT}/tests/simulation/")
     sleeping = [
         place(path, line)
@@ -167,7 +165,7 @@ def test_tests_do_not_sleep_in_real_time() -> None:
     assert not sleeping, "wait on a condition with a deadline (tests/unit has virtual time)\n" + "\n".join(sleeping)
 
 
-def test_the_listed_tests_of_default_settings_exist() -> None:
+def test_the_listed_tests_of_default_settings_exist():
     listed = re.findall(r"`(\S+)::(\w+)`", (ROOT / "tests/defaults.md").read_text())
     missing = [name for path, name in listed if f"def {name}(" not in (ROOT / "tests" / path).read_text()]
     assert listed
@@ -175,7 +173,7 @@ def test_the_listed_tests_of_default_settings_exist() -> None:
 
 
 @pytest.mark.slow
-def test_errors_are_not_swallowed() -> None:
+def test_errors_are_not_swallowed():
     silent = [
         place(path, node.lineno)
         for path, nodes in parsed("node", "operator", "hack", "examples", containing=r"except[^\n]*:[^\n]*\s+pass\b")
@@ -185,7 +183,7 @@ def test_errors_are_not_swallowed() -> None:
     assert not silent, "handle it, log it, or name it with contextlib.suppress\n" + "\n".join(silent)
 
 
-def test_no_file_has_a_marker_for_unfinished_work() -> None:
+def test_no_file_has_a_marker_for_unfinished_work():
     found = []
     for path in tracked_files():
         if path.name == "go.sum" or b"\0" in (content := path.read_bytes())[:8192]:
@@ -200,7 +198,7 @@ def test_no_file_has_a_marker_for_unfinished_work() -> None:
     assert not found, "\n".join(found)
 
 
-def test_shell_pipelines_read_all_of_their_input() -> None:
+def test_shell_pipelines_read_all_of_their_input():
     """A reader that exits early sometimes kills its leader with SIGPIPE, which fails a script that sets pipefail."""
     early_exit = re.compile(r"(?<!\|)\| *(head\b|grep( -\w+)* -\w*[qm]\b)")
     scripts = [path for path in tracked_files() if path.suffix in {"", ".sh"} and b"pipefail" in path.read_bytes()]
@@ -214,7 +212,7 @@ def test_shell_pipelines_read_all_of_their_input() -> None:
     assert not found, "\n".join(found)
 
 
-def test_relative_markdown_links_resolve() -> None:
+def test_relative_markdown_links_resolve():
     pages = {path: outside_code(path.read_text(encoding="utf-8")) for path in tracked_files() if path.suffix == ".md"}
     dead = []
     for path, text in pages.items():
@@ -226,7 +224,7 @@ def test_relative_markdown_links_resolve() -> None:
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "operator", "dev"])
-def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
+def test_lock_files_satisfy_the_requirements_in_pyproject(lock):
     """If a requirement is edited without `make lock`, the installed version may not satisfy it."""
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     pins = locked_versions(lock)
@@ -235,7 +233,7 @@ def test_lock_files_satisfy_the_requirements_in_pyproject(lock: str) -> None:
     assert not unmet, f"run make lock: requirements/{lock}.lock does not satisfy {unmet}"
 
 
-def test_the_lock_of_the_quick_tests_lacks_only_the_listed_development_packages() -> None:
+def test_the_lock_of_the_quick_tests_lacks_only_the_listed_development_packages():
     extras = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["optional-dependencies"]
     pins = locked_versions("test")
     lacking = {requirement.name for requirement in map(Requirement, extras["dev"]) if not satisfied(requirement, pins)}
@@ -243,19 +241,19 @@ def test_the_lock_of_the_quick_tests_lacks_only_the_listed_development_packages(
     assert lacking == {"agent-world", *re.findall(r"^[\w-]+", listed, flags=re.MULTILINE)}, "run make lock"
 
 
-def test_node_image_has_libp2p_and_the_mcp_server() -> None:
+def test_node_image_has_libp2p_and_the_mcp_server():
     assert locked_versions("node-image").keys() >= {*locked_versions("libp2p"), "mcp"}
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "test", "uv"])
-def test_lock_files_agree_with_the_dev_lock(lock: str) -> None:
+def test_lock_files_agree_with_the_dev_lock(lock):
     everything = locked_versions("dev")
     differing = {name: version for name, version in locked_versions(lock).items() if everything.get(name) != version}
     assert not differing, f"run make lock: requirements/{lock}.lock differs from dev.lock in {differing}"
 
 
 @pytest.mark.parametrize("lock", ["node", "libp2p", "node-image", "operator", "build", "test", "uv", "dev"])
-def test_every_locked_package_has_a_hash_and_no_url(lock: str) -> None:
+def test_every_locked_package_has_a_hash_and_no_url(lock):
     """The package index is a setting of the installing machine, so lock files must not name one."""
     text = (ROOT / "requirements" / f"{lock}.lock").read_text(encoding="utf-8")
     assert "://" not in text

@@ -3,12 +3,9 @@
 Work is counted in executed lines of Python, SQLite instructions or messages, so a busy machine gives the same result.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import sqlite3
-from pathlib import Path
 
 import pytest
 
@@ -51,7 +48,7 @@ def trade(town, action):
 """
 
 
-def test_the_work_of_a_rule_does_not_grow_with_the_rows(tmp_path: Path) -> None:
+def test_the_work_of_a_rule_does_not_grow_with_the_rows(tmp_path):
     script = tmp_path / "town.py"
     script.write_text(TRADE_RULES)
 
@@ -68,7 +65,7 @@ def test_the_work_of_a_rule_does_not_grow_with_the_rows(tmp_path: Path) -> None:
     assert lines_with(rows=10_000) < MAX_GROWTH * lines_with(rows=100)
 
 
-def test_the_work_of_a_block_does_not_grow_with_the_objects() -> None:
+def test_the_work_of_a_block_does_not_grow_with_the_objects():
     def lines_with(objects: int) -> int:
         chain = chain_from_genesis(make_genesis(["v0"], NO_SNAPSHOTS))
         draft = StateDraft(chain.tree)
@@ -83,7 +80,7 @@ def test_the_work_of_a_block_does_not_grow_with_the_objects() -> None:
     assert lines_with(objects=20_000) < MAX_GROWTH * lines_with(objects=200)
 
 
-def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path, monkeypatch):
     instructions: list[None] = []
     connect = sqlite3.connect
 
@@ -123,7 +120,7 @@ def test_the_work_of_a_commit_does_not_grow_with_the_height(tmp_path: Path, monk
     assert 0 < late_sql < 1.2 * early_sql
 
 
-def test_the_work_of_the_mempool_does_not_grow_with_the_backlog() -> None:
+def test_the_work_of_the_mempool_does_not_grow_with_the_backlog():
     def lines_with(backlog: int) -> tuple[int, int]:
         mempool = Mempool(MempoolLimits(), BatchLimits(max_actions=32))
         for number in range(backlog):
@@ -140,7 +137,7 @@ def test_the_work_of_the_mempool_does_not_grow_with_the_backlog() -> None:
 
 @pytest.mark.parametrize("validators", [4, 7, 13])
 @pytest.mark.parametrize(("leader", "proposals"), [("a", 1), ("b", 0)])
-def test_a_validator_broadcasts_two_votes_for_a_commit(validators: int, leader: str, proposals: int) -> None:
+def test_a_validator_broadcasts_two_votes_for_a_commit(validators, leader, proposals):
     names, round_ = "abcdefghijklm"[:validators], Round(1, 0)
     directory = worlds.first_directory(dict.fromkeys(names, 1))
     bench = Bench(own="a", holder=leader, directory=directory)

@@ -175,7 +175,7 @@ OTHER_CLIENTS = [alert_sink, alert_proxy, issuer, token_service, bucket_listing,
 
 @pytest.mark.parametrize("client", KUBERNETES_CLIENTS + GATEWAY_CLIENTS + OTHER_CLIENTS)
 @pytest.mark.parametrize("case", [*ACCEPTED, *REFUSED])
-async def test_every_client_trusts_the_same_certificates(server: Server, client: Client, case: str) -> None:
+async def test_every_client_trusts_the_same_certificates(server, client, case):
     server.present((ACCEPTED | REFUSED)[case])
     with pytest.raises(ERRORS, match="TLS|CERTIFICATE_VERIFY_FAILED" if case in REFUSED else None) as caught:
         await client(server)
@@ -184,7 +184,7 @@ async def test_every_client_trusts_the_same_certificates(server: Server, client:
 
 @pytest.mark.parametrize("client", KUBERNETES_CLIENTS)
 @pytest.mark.filterwarnings("ignore::urllib3.exceptions.InsecureRequestWarning")
-async def test_a_kubeconfig_can_add_a_client_certificate_and_skip_verification(server: Server, client: Client) -> None:
+async def test_a_kubeconfig_can_add_a_client_certificate_and_skip_verification(server, client):
     own, path = PLAIN.issue(usage=x509.OID_CLIENT_AUTH), server.directory / "client.pem"
     path.write_text(own.chain + own.private_key)
     user = {"client-certificate": str(path), "client-key": str(path)}
@@ -197,20 +197,20 @@ async def test_a_kubeconfig_can_add_a_client_certificate_and_skip_verification(s
     assert server.was_reached
 
 
-async def test_a_session_of_the_caller_keeps_its_own_context(server: Server) -> None:
+async def test_a_session_of_the_caller_keeps_its_own_context(server):
     server.present(ACCEPTED["plain CA"])
     with pytest.raises(AgentWorldError, match="is not trusted"):
         await gateway_with_session(server, Authority().client_context())
 
 
-async def test_the_operator_does_not_blame_the_network_for_a_certificate(server: Server) -> None:
+async def test_the_operator_does_not_blame_the_network_for_a_certificate(server):
     server.present(REFUSED["expired"])
     with pytest.raises(KubernetesError, match=r"TLS connection .* has expired") as caught:
         await operator(server)
     assert "kube-root-ca.crt" in choose_remedy(caught.value, if_rejected="")
 
 
-def test_the_policy_turns_off_the_strict_mode_of_newer_versions() -> None:
+def test_the_policy_turns_off_the_strict_mode_of_newer_versions():
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_flags |= ssl.VERIFY_X509_STRICT
     assert ssl.VERIFY_X509_STRICT not in apply_trust_policy(context).verify_flags
@@ -245,7 +245,7 @@ KNOWN_SITES = {
 }
 
 
-def test_no_unknown_code_creates_a_tls_context_or_an_http_client() -> None:
+def test_no_unknown_code_creates_a_tls_context_or_an_http_client():
     found = {
         str(path.relative_to(ROOT / part)): count
         for part in ("node", "operator")

@@ -1,15 +1,11 @@
 """World conditions never report an unknown state as healthy, and they report waits that exceed their deadline."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable
-from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import NOT_COMPARED, MemberSeen, NodeStatus
 from agentworld_core.consensus.status import ProgressVerdict
@@ -52,7 +48,7 @@ def edit_statuses(harness: Harness, edit: Callable[[NodeStatus], dict[str, Any]]
 # Unknown is not healthy
 
 
-async def test_unreachable_world_is_degraded_and_its_other_conditions_are_unknown() -> None:
+async def test_unreachable_world_is_degraded_and_its_other_conditions_are_unknown():
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
     await harness.once()
@@ -60,7 +56,7 @@ async def test_unreachable_world_is_degraded_and_its_other_conditions_are_unknow
     assert {condition(harness, kind) for kind in OBSERVED} == {("Unknown", "NodesUnreachable")}
 
 
-async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling() -> None:
+async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling():
     harness = await running(4)
     harness.lose_last_valid()
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
@@ -74,14 +70,14 @@ async def test_conditions_are_unknown_while_an_invalid_spec_prevents_polling() -
 
 
 @pytest.mark.parametrize(("replicas", "expected"), [(4, "False"), (7, "True")])
-async def test_fault_tolerance_accounts_for_unreachable_validators(replicas: int, expected: str) -> None:
+async def test_fault_tolerance_accounts_for_unreachable_validators(replicas, expected):
     harness = await running(replicas)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.once()
     assert condition(harness, "FaultTolerant")[0] == expected
 
 
-async def test_revocation_is_pending_while_the_world_is_paused() -> None:
+async def test_revocation_is_pending_while_the_world_is_paused():
     harness = await running(4)
     key_id = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
     harness.apply("World", "aurora", paused=True)
@@ -92,7 +88,7 @@ async def test_revocation_is_pending_while_the_world_is_paused() -> None:
 
 
 @pytest.mark.parametrize("cause", ["hibernated", "unreachable"])
-async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause: str) -> None:
+async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause):
     harness = await running(1)
     mistyped = {"keyId": "0" * 32}
     harness.apply("MembershipKey", "aurora-0", revoked=[mistyped])
@@ -111,7 +107,7 @@ async def test_a_mistyped_key_id_does_not_become_a_pending_revocation(cause: str
     assert mistyped["keyId"] not in message(harness, "RevocationsConverged")
 
 
-async def test_clock_skew_is_reported_once_for_the_skewed_node(text_snapshot: SnapshotAssertion) -> None:
+async def test_clock_skew_is_reported_once_for_the_skewed_node(text_snapshot):
     harness = await running(4)
     ahead_ms = {"aurora-2": 600_000}
 
@@ -166,9 +162,7 @@ def upgrade_with_an_old_validator(harness: Harness) -> None:
     ],
     ids=["stall", "never_syncs", "silent_gateway", "rotation", "upgrade"],
 )
-async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
-    begin_wait: Callable[[Harness], None], cause: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_wait_is_reported_with_its_cause_after_five_minutes(begin_wait, cause, text_snapshot):
     harness = await running(4)
     begin_wait(harness)
     await harness.settle()
@@ -186,7 +180,7 @@ async def test_a_wait_is_reported_with_its_cause_after_five_minutes(
     assert len(harness.events("ProgressDeadlineExceeded")) == 1
 
 
-async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
+async def test_a_long_rollout_that_makes_progress_is_not_overdue():
     harness = await running(4)
     # A new pod counts as restarting, even if it is created after the operator has read the time for its reconcile.
     harness.context = dataclasses.replace(harness.context, now_ms=lambda: harness.now_ms - 1500)
@@ -199,9 +193,7 @@ async def test_a_long_rollout_that_makes_progress_is_not_overdue() -> None:
     assert harness.now_ms - began_ms > FIVE_MINUTES_MS
 
 
-async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(tmp_path, monkeypatch):
     monkeypatch.setattr(FakeProcess, "started_recently", False)
     machine = await settled_machine(tmp_path, world(4))
     machine.chain.behind.add("aurora-4")
@@ -218,14 +210,14 @@ async def test_supervisor_reports_an_overdue_wait_as_a_note_until_it_ends(
 # Reasons name the actual cause
 
 
-async def test_pending_protocol_upgrade_is_reported_as_upgrade_pending() -> None:
+async def test_pending_protocol_upgrade_is_reported_as_upgrade_pending():
     harness = await running(4)
     upgrade_with_an_old_validator(harness)
     await harness.once()
     assert (condition(harness, "Progressing"), condition(harness, "Degraded")) == (("True", "UpgradePending"), HEALTHY)
 
 
-async def test_refused_weight_change_is_reported_as_change_refused() -> None:
+async def test_refused_weight_change_is_reported_as_change_refused():
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     harness.apply("Validator", "aurora-1", weight=5)
@@ -236,7 +228,7 @@ async def test_refused_weight_change_is_reported_as_change_refused() -> None:
 # A planned restart is not a fault
 
 
-async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> None:
+async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it():
     harness = await running(4)
     stopping = {"sync_state": "lagging", "sync_reason": "stopping", "sync_kind": "stopping"}
     edit_statuses(harness, lambda status: stopping if status.node_id == "aurora-0" else {})
@@ -244,7 +236,7 @@ async def test_stopping_node_counts_as_restarting_before_its_pod_shows_it() -> N
     assert condition(harness, "Degraded") == HEALTHY
 
 
-async def test_quorum_loss_during_a_restart_does_not_degrade_the_world() -> None:
+async def test_quorum_loss_during_a_restart_does_not_degrade_the_world():
     harness = await running(3)
     waiting = {"sync_state": "lagging", "sync_reason": NOT_COMPARED, "sync_kind": "no_quorum"}
     edit_statuses(harness, lambda _status: waiting if set(NAMES[:3]) - set(harness.nodes.nodes) else {})
@@ -257,9 +249,7 @@ async def test_quorum_loss_during_a_restart_does_not_degrade_the_world() -> None
 # Reconciles that cannot poll the nodes, and the wait for the genesis
 
 
-async def test_supervisor_reports_unknown_conditions_after_a_failed_reconcile(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_supervisor_reports_unknown_conditions_after_a_failed_reconcile(tmp_path, monkeypatch):
     machine, supervisor = OneMachine(tmp_path, declared(world(4))), Supervisor(tmp_path)
     supervisor._declared, supervisor.state = machine.declared, await machine.settle()
 
@@ -272,9 +262,7 @@ async def test_supervisor_reports_unknown_conditions_after_a_failed_reconcile(
     assert {statuses[kind] for kind in (*OBSERVED, "Ready", "QuorumAvailable")} == {"Unknown"}
 
 
-async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has_none(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has_none(text_snapshot):
     harness = await with_card()
     harness.now_ms += FIVE_MINUTES_MS
     await harness.once()
@@ -292,7 +280,7 @@ async def test_genesis_fetch_from_peers_has_a_deadline_but_the_card_exchange_has
 # Waits for other controllers
 
 
-async def test_retrying_a_failed_canary_does_not_restart_the_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_retrying_a_failed_canary_does_not_restart_the_deadline(monkeypatch):
     harness = await running(1, gateway={"replicas": 0})
     step = harness.nodes.step
 
@@ -312,7 +300,7 @@ async def test_retrying_a_failed_canary_does_not_restart_the_deadline(monkeypatc
 
 
 @pytest.mark.parametrize(("field", "pod"), [("gateway", "aurora-gateway-1"), ("observers", "aurora-observer-1")])
-async def test_gateway_or_observer_that_never_becomes_ready_is_reported(field: str, pod: str) -> None:
+async def test_gateway_or_observer_that_never_becomes_ready_is_reported(field, pod):
     harness = await running(1)
     harness.nodes.slow_sync = [pod]
     harness.apply("World", "aurora", **{field: {"replicas": 2}})
@@ -328,7 +316,7 @@ async def test_gateway_or_observer_that_never_becomes_ready_is_reported(field: s
 
 
 @pytest.mark.parametrize("service", ["aurora-gateway", "aurora-0-p2p"])
-async def test_load_balancer_without_an_address_is_reported(service: str, text_snapshot: SnapshotAssertion) -> None:
+async def test_load_balancer_without_an_address_is_reported(service, text_snapshot):
     if service == "aurora-gateway":
         harness = await running(1, gateway={"service": {"type": "LoadBalancer"}})
     else:

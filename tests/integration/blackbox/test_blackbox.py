@@ -1,7 +1,5 @@
 """Tests of the black-box harness: a short run passes, and a long one would inject every fault."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import re
@@ -37,7 +35,7 @@ def inside(folder: Path) -> list[Path]:
 
 
 @with_each_load
-async def test_short_run_with_faults_has_no_violations(tmp_path: Path, pause: str) -> None:
+async def test_short_run_with_faults_has_no_violations(tmp_path, pause):
     options = {"--seed": "3", "--kinds": SHORT, "--clients": "3", "--patience": "120", "--folder": str(tmp_path)}
     options |= {"--gateways": "1", "--pause": pause}
     process = await start("--once", *itertools.chain.from_iterable(options.items()))
@@ -55,7 +53,7 @@ async def test_short_run_with_faults_has_no_violations(tmp_path: Path, pause: st
 
 @with_each_load
 @pytest.mark.long
-async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Path, pause: str) -> None:
+async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path, pause):
     if reason := network.prepare():
         pytest.skip(reason)
     options = ("--seed", "2", "--kinds", ",".join(LINK_KINDS), "--clients", "3", "--patience", "120")
@@ -66,7 +64,7 @@ async def test_short_run_on_the_emulated_network_has_no_violations(tmp_path: Pat
     assert re.search(r"distant \([0-9]+ ms", said), said
 
 
-def test_cleanup_skips_locked_and_unrelated_directories(tmp_path: Path) -> None:
+def test_cleanup_skips_locked_and_unrelated_directories(tmp_path):
     (tmp_path / "of-somebody-else").mkdir()
     with RunFolder(tmp_path, "in-use") as used:
         assert remove_leftovers(tmp_path) == []
@@ -75,7 +73,7 @@ def test_cleanup_skips_locked_and_unrelated_directories(tmp_path: Path) -> None:
     assert [path.name for path in inside(tmp_path)] == ["of-somebody-else"]
 
 
-def test_fault_plan_is_determined_by_the_seed() -> None:
+def test_fault_plan_is_determined_by_the_seed():
     def first(seed: int) -> list[str]:
         return [str(fault) for pair in itertools.islice(plan(seed, NAMES), 200) for fault in pair]
 
@@ -83,12 +81,12 @@ def test_fault_plan_is_determined_by_the_seed() -> None:
     assert first(1) != first(2)
 
 
-def test_every_fault_kind_occurs_before_any_repeats() -> None:
+def test_every_fault_kind_occurs_before_any_repeats():
     kinds = [pair[0].kind for pair in itertools.islice(plan(5, NAMES), 2 * len(KINDS))]
     assert sorted(kinds[: len(KINDS)]) == sorted(kinds[len(KINDS) :]) == sorted(KINDS)
 
 
-def test_quota_limits_a_busy_process_even_after_a_long_idle_time() -> None:
+def test_quota_limits_a_busy_process_even_after_a_long_idle_time():
     quota = Quota(cores=0.04, wall_seconds=-1000.0, cpu_seconds=0.0)
     poll_seconds, cpu_seconds = 0.01, 0.0
     for poll in range(10_000):
@@ -97,6 +95,6 @@ def test_quota_limits_a_busy_process_even_after_a_long_idle_time() -> None:
     assert abs(cpu_seconds - 0.04 * 100) < PERIOD_SECONDS
 
 
-def test_firewall_drops_only_the_blocked_addresses() -> None:
+def test_firewall_drops_only_the_blocked_addresses():
     assert re.findall(r"ip saddr (\S+) drop", build_firewall(("198.18.0.11", RUNNER))) == ["198.18.0.11", RUNNER]
     assert "drop" not in build_firewall(())

@@ -1,7 +1,5 @@
 """Tests of the history checker, with valid histories and with planted violations."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 
@@ -174,11 +172,11 @@ def checks_of(history: History) -> set[str]:
     return {violation.check for violation in check_history(history, patience=PATIENCE)}
 
 
-def test_valid_history_has_no_violations() -> None:
+def test_valid_history_has_no_violations():
     assert check_history(valid_history(), patience=PATIENCE) == []
 
 
-def test_other_validators_may_propose_after_the_leaders_attempts() -> None:
+def test_other_validators_may_propose_after_the_leaders_attempts():
     history = valid_history()
     for height, proposer in ((12, "v1"), (13, "v3"), (14, "v0")):
         everywhere(history, height, proposer=proposer, attempt=3)
@@ -186,30 +184,30 @@ def test_other_validators_may_propose_after_the_leaders_attempts() -> None:
 
 
 @pytest.mark.parametrize(("plant", "checks"), MISTAKES.values(), ids=MISTAKES)
-def test_planted_violation_is_reported(plant: Callable[[History], object], checks: str) -> None:
+def test_planted_violation_is_reported(plant, checks):
     history = valid_history()
     plant(history)
     assert checks_of(history) == set(checks.split())
 
 
-def test_every_check_has_a_planted_violation() -> None:
+def test_every_check_has_a_planted_violation():
     noted_by_the_runner = {"UNREADY", "SILENT", "TRACE", "ACCUSED", "UNCORRECTED", "UNUSED"}
     assert set().union(*(checks.split() for _, checks in MISTAKES.values())) | noted_by_the_runner == set(CHECKS)
 
 
-def test_blocks_may_stop_when_starvation_comes_with_another_fault() -> None:
+def test_blocks_may_stop_when_starvation_comes_with_another_fault():
     history = valid_history()
     halted(history, "starve+split")
     assert checks_of(history) == set()
 
 
-def test_one_late_action_during_a_flood_is_tolerated() -> None:
+def test_one_late_action_during_a_flood_is_tolerated():
     history = valid_history()
     flood(history, waits_from=4, waits_until=11)
     assert checks_of(history) == set()
 
 
-def test_bounded_growth_and_growth_in_short_runs_are_tolerated() -> None:
+def test_bounded_growth_and_growth_in_short_runs_are_tolerated():
     history = valid_history()
     history.usage = used(31, memory=lambda minute: 80 + 40 * min(minute, 10) / 10, disk=lambda minute: 5 + minute % 12)
     assert checks_of(history) == set()
@@ -217,38 +215,38 @@ def test_bounded_growth_and_growth_in_short_runs_are_tolerated() -> None:
     assert checks_of(history) == set(), "it is too early to tell"
 
 
-def test_overlapping_reads_may_return_in_any_order() -> None:
+def test_overlapping_reads_may_return_in_any_order():
     history = valid_history()
     history.reads.append(read("v2", 9, 10.15, ended=30.0))  # began before the read of 10 had ended
     assert checks_of(history) == set()
 
 
-def test_unacknowledged_action_may_be_lost_or_committed() -> None:
+def test_unacknowledged_action_may_be_lost_or_committed():
     history = valid_history()
     history.sent |= {"never": 3.0, "unheard": 3.0}
     everywhere(history, 9, actions=("a9", "b9", "unheard"))
     assert checks_of(history) == set()
 
 
-def test_recovery_is_not_checked_if_another_fault_interrupts_it() -> None:
+def test_recovery_is_not_checked_if_another_fault_interrupts_it():
     history = valid_history()
     stuck_for_long(history)
     history.troubles.append(Trouble(kind="freeze", nodes=("v2",), began=8.0, healed=17.5))
     assert checks_of(history) == set()
 
 
-def test_recovery_time_is_measured_from_healing() -> None:
+def test_recovery_time_is_measured_from_healing():
     history = valid_history()
     assert recovery_seconds(history, history.troubles[0]) == pytest.approx(0.05)
 
 
-def test_reported_violations_are_capped_per_check() -> None:
+def test_reported_violations_are_capped_per_check():
     history = valid_history()
     for height in range(1, HEIGHT + 1):
         everywhere(history, height, actions=())
     assert len(check_history(history, patience=PATIENCE)) == MAX_REPORTED
 
 
-def test_all_actions_overtaken_by_one_later_action_are_found() -> None:
+def test_all_actions_overtaken_by_one_later_action_are_found():
     places = {"first": 0, "fourth": 1, "second": 2, "third": 3, "fifth": 4}
     assert overtaken_actions(["first", "second", "lost", "third", "fourth", "fifth"], places) == ["second", "third"]

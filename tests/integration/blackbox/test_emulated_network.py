@@ -1,7 +1,5 @@
 """The emulated network delays, limits and drops real TCP. A busy machine can only raise the times that are checked."""
 
-from __future__ import annotations
-
 import socket
 import sys
 from pathlib import Path
@@ -15,7 +13,7 @@ from tests.wan.transfer import create_socket, time_transfer
 SIZE = 100_000
 
 
-def test_links_have_their_shape_and_use_cubic(tmp_path: Path) -> None:
+def test_links_have_their_shape_and_use_cubic(tmp_path):
     if reason := prepare():
         pytest.skip(reason)
     assert isolation.run_inside("tests.integration.blackbox.test_emulated_network", [str(tmp_path)]) == 0

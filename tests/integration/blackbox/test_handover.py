@@ -1,7 +1,5 @@
 """`make handover` notices an unclean exit and counts the violations. The world is a stub."""
 
-from __future__ import annotations
-
 import signal
 import subprocess
 import time
@@ -88,14 +86,14 @@ class StubWorld:
         (None, [("EXIT", "v0 does not end within 60 s of SIGTERM")], ["SIGTERM", "kill", "start"]),
     ],
 )
-async def test_stop_measures_the_gap_and_notes_an_unclean_exit(status: int | None, noted: list, did: list[str]) -> None:
+async def test_stop_measures_the_gap_and_notes_an_unclean_exit(status, noted, did):
     world, before = StubWorld(status), time.monotonic()
     took = await handover.stop(world, 0, print)
     assert 0.5 <= took <= time.monotonic() - before + 0.5
     assert (world.history.noted, world.node.did) == (noted, did)
 
 
-def test_verdict_counts_stale_lost_and_doubled_writes_and_unclean_exits() -> None:
+def test_verdict_counts_stale_lost_and_doubled_writes_and_unclean_exits():
     assert verdict([]) == "handover: stale writes accepted 0, lost 0, doubled 0; ends that were not clean 0"
     found = [Violation("STALE", "")] + [Violation("LOST", "")] * 2 + [Violation("DOUBLED", "")] * MAX_REPORTED
     found += [Violation("EXIT", ""), Violation("GAP", "")]

@@ -1,7 +1,5 @@
 """The node's Lease store on a real API server: compare-and-swap, increasing terms, watches and minimal RBAC."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import itertools
@@ -17,7 +15,7 @@ from agentworld_node.lease.loop import LeaseLoop
 from tests import waiting
 from tests.integration.kube.conftest import LEASES, NAMESPACE, Kubernetes
 from tests.unit.node.lease import contract
-from tests.unit.node.lease.contract import Check, LeaseLocation
+from tests.unit.node.lease.contract import LeaseLocation
 
 TIMINGS = contract.TIMINGS
 eventually = functools.partial(waiting.eventually, seconds=90)
@@ -50,7 +48,7 @@ def wanted(holder: str | None, term: int, version: str | None) -> LeaseWrite:
     return LeaseWrite(holder=holder, term=term, duration_ms=15_000, expected_version=version)
 
 
-async def test_record_round_trips_and_fills_the_standard_lease_fields(kubernetes: Kubernetes, name: str) -> None:
+async def test_record_round_trips_and_fills_the_standard_lease_fields(kubernetes, name):
     ours = store(kubernetes, name)
     empty = await ours.read()
     assert empty is not None
@@ -78,9 +76,7 @@ async def test_record_round_trips_and_fills_the_standard_lease_fields(kubernetes
 
 
 @pytest.mark.parametrize("check", contract.COMMON_CHECKS + contract.OUTAGE_CHECKS, ids=lambda check: check.__name__)
-async def test_kubernetes_store_satisfies_the_lease_store_contract(
-    kubernetes: Kubernetes, name: str, monkeypatch: pytest.MonkeyPatch, check: Check
-) -> None:
+async def test_kubernetes_store_satisfies_the_lease_store_contract(kubernetes, name, monkeypatch, check):
     # Make every call read the configuration.
     monkeypatch.setattr("agentworld_node.lease.kubernetes.CLIENT_LIFETIME_SECONDS", 0.0)
     gone: list[str] = []
@@ -96,7 +92,7 @@ async def test_kubernetes_store_satisfies_the_lease_store_contract(
     )
 
 
-async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kubernetes: Kubernetes, name: str) -> None:
+async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kubernetes, name):
     kubernetes.make_lease("somebody-elses")
     mine = leases(kubernetes, kubernetes.token_for("aurora-0", leases=[name]))
     record = await KubernetesLeaseStore(mine, name).read()
@@ -112,7 +108,7 @@ async def test_node_role_allows_get_watch_and_update_on_its_own_lease_only(kuber
             await asyncio.to_thread(next, mine.watch(other))
 
 
-async def test_watch_reports_writes_by_other_nodes(kubernetes: Kubernetes, name: str) -> None:
+async def test_watch_reports_writes_by_other_nodes(kubernetes, name):
     ours, watching = store(kubernetes, name), store(kubernetes, name)
     record = await ours.read()
     await watching.read()
@@ -141,9 +137,7 @@ async def test_watch_reports_writes_by_other_nodes(kubernetes: Kubernetes, name:
         await told
 
 
-async def test_lease_is_renewed_without_permission_to_watch(
-    kubernetes: Kubernetes, name: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_lease_is_renewed_without_permission_to_watch(kubernetes, name, caplog):
     caplog.set_level("INFO")
     token = kubernetes.token_for("older-role", leases=[name], verbs=["get", "update"])
     loop = LeaseLoop(
@@ -167,7 +161,7 @@ async def test_lease_is_renewed_without_permission_to_watch(
             await running
 
 
-async def test_missing_lease_or_configuration_raises_not_available(kubernetes: Kubernetes, name: str) -> None:
+async def test_missing_lease_or_configuration_raises_not_available(kubernetes, name):
     def configure() -> pykube.KubeConfig:
         raise FileNotFoundError("token")
 
@@ -177,7 +171,7 @@ async def test_missing_lease_or_configuration_raises_not_available(kubernetes: K
         await KubernetesLeaseStore(KubernetesLeases(NAMESPACE, configure=configure), name).read()
 
 
-async def test_token_is_reloaded_after_an_authentication_failure(kubernetes: Kubernetes, name: str) -> None:
+async def test_token_is_reloaded_after_an_authentication_failure(kubernetes, name):
     tokens: list[str] = ["expired", ""]
 
     def configure() -> pykube.KubeConfig:
@@ -189,7 +183,7 @@ async def test_token_is_reloaded_after_an_authentication_failure(kubernetes: Kub
     assert await ours.read() is not None
 
 
-async def test_repeated_alert_creates_one_event_on_the_world(kubernetes: Kubernetes) -> None:
+async def test_repeated_alert_creates_one_event_on_the_world(kubernetes):
     owner = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "name": "aurora", "uid": "u-1"}
     body = {
         "apiVersion": "coordination.k8s.io/v1",

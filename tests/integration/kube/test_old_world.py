@@ -1,16 +1,13 @@
 """A real API server stores the objects of a World with 5,000 rotations and revocations."""
 
 import json
-from pathlib import Path
 
 import pytest
 
 from agentworld_core.codec import encode
 from agentworld_operator.resources.objects import to_base64
-from localcluster.kubernetes_tools import Toolset
 from tests.chart.helm import Helm
 from tests.chart.toolsets import require
-from tests.integration.kube.conftest import Kubernetes
 from tests.integration.kube.test_reconcile import MERGE_PATCH, Namespace, install_chart
 from tests.rotations import key_of
 from tests.unit.operator.test_many_epochs import create_old_world
@@ -19,7 +16,7 @@ from tests.unit.operator.test_membership import revoke
 pytestmark = pytest.mark.long
 
 
-async def test_the_objects_of_an_old_world_are_small(kubernetes: Kubernetes, toolset: Toolset, tmp_path: Path) -> None:
+async def test_the_objects_of_an_old_world_are_small(kubernetes, toolset, tmp_path):
     harness = await create_old_world(5000, secrets=300)
     newest = list(next(iter(harness.nodes.nodes.values())).revoked.values())[-400:]
     stored_before = {f"revocation-{item.key_id}.cbor": to_base64(encode(item)) for item in newest}

@@ -173,7 +173,7 @@ def shared(kubernetes: Kubernetes, operator: Operator) -> Namespace:
     return create_world(kubernetes, operator)
 
 
-def test_a_world_gets_its_objects_and_is_not_ready_without_running_pods(shared: Namespace, operator: Operator) -> None:
+def test_a_world_gets_its_objects_and_is_not_ready_without_running_pods(shared, operator):
     expected = {
         "Validator": VALIDATORS,
         "MembershipKey": KEYS,
@@ -203,7 +203,7 @@ def test_a_world_gets_its_objects_and_is_not_ready_without_running_pods(shared: 
     assert shared.condition("Ready")["status"] == "False"
 
 
-def test_each_key_reports_the_private_key_in_its_secret(shared: Namespace, operator: Operator) -> None:
+def test_each_key_reports_the_private_key_in_its_secret(shared, operator):
     def active_key_ids() -> dict[str, str | None]:
         return {name: key.get("status", {}).get("activeKeyId") for name, key in shared.objects("MembershipKey").items()}
 
@@ -217,7 +217,7 @@ def test_each_key_reports_the_private_key_in_its_secret(shared: Namespace, opera
     assert len(set(stored_key_ids.values())) == len(KEYS)
 
 
-def test_deleted_children_return_and_keys_and_volumes_outlive_their_world(small: Namespace, operator: Operator) -> None:
+def test_deleted_children_return_and_keys_and_volumes_outlive_their_world(small, operator):
     def uid(kind: str, name: str) -> str | None:
         return small.objects(kind).get(name, {}).get("metadata", {}).get("uid")
 
@@ -242,7 +242,7 @@ def test_deleted_children_return_and_keys_and_volumes_outlive_their_world(small:
         assert "deletionTimestamp" not in item["metadata"], item["metadata"]["name"]
 
 
-def test_service_policy_and_ingress_follow_the_exposure_fields(small: Namespace, operator: Operator) -> None:
+def test_service_policy_and_ingress_follow_the_exposure_fields(small, operator):
     service = {"loadBalancerSourceRanges": ["203.0.113.0/24"], "externalTrafficPolicy": "Local"}
     peers = [{"namespaceSelector": {}}, {"ipBlock": {"cidr": "10.0.0.0/8", "except": ["10.1.0.0/16"]}}]
     small.edit_gateway(
@@ -263,7 +263,7 @@ def test_service_policy_and_ingress_follow_the_exposure_fields(small: Namespace,
     assert small.gateway("NetworkPolicy")["ingress"][1]["from"][-1] == {"podSelector": {}}
 
 
-def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small: Namespace, operator: Operator) -> None:
+def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small, operator):
     def wait_for(replicas: int, *, is_owned: bool) -> None:
         def is_reached() -> bool:
             deployment = small.objects("Deployment").get("aurora-gateway")
@@ -299,7 +299,7 @@ def test_autoscaler_owns_the_number_of_gateways_unless_the_world_sets_it(small: 
     wait_for(1, is_owned=True)
 
 
-def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Operator) -> None:
+def test_edits_of_other_controllers_cause_no_work(small, operator):
     def edit_and_wait(restarted_at: str | None) -> None:
         """Set the annotation together with a field of the spec, whose generation shows when the operator is done."""
         spec = {"gateway": {"ingress": {"host": "world.example.com"}, "page": restarted_at is None}}
@@ -319,7 +319,7 @@ def test_edits_of_other_controllers_cause_no_work(small: Namespace, operator: Op
     assert (small.gateway("Deployment")["template"], small.gateway("Ingress")["rules"]) == (template, rules)
 
 
-def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(kubernetes: Kubernetes, operator: Operator) -> None:
+def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(kubernetes, operator):
     aurora = create_world(kubernetes, operator)
 
     def wait_until_seen(kind: str, *, former_uid: str = "") -> Manifest:
@@ -351,7 +351,7 @@ def test_a_pruned_manifest_ends_and_a_patch_beside_it_stays(kubernetes: Kubernet
         assert answer.code == 200, answer.message
 
 
-def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(small: Namespace, operator: Operator) -> None:
+def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(small, operator):
     def status() -> Manifest:
         return small.objects("MembershipKey")["aurora-0"]["status"]
 
@@ -372,7 +372,7 @@ def test_a_patch_is_acknowledged_once_a_quota_has_room_for_it(small: Namespace, 
     assert "aurora.membershipkey.aurora-0" in small.objects("Secret")
 
 
-def test_the_fake_api_server_tracks_field_managers_like_the_real_one(shared: Namespace) -> None:
+def test_the_fake_api_server_tracks_field_managers_like_the_real_one(shared):
     kind, name, fake = "MembershipKey", "other", FakeKube()
     fixed = {"world": "other", "validator": "other"}
     leaked = [{"keyId": digit * 32, "reason": "leaked"} for digit in "ab"]
@@ -407,7 +407,7 @@ def test_the_fake_api_server_tracks_field_managers_like_the_real_one(shared: Nam
     shared.request("DELETE", kind, name)
 
 
-def test_helper_pods_are_admitted_like_the_nodes(shared: Namespace) -> None:
+def test_helper_pods_are_admitted_like_the_nodes(shared):
     for kind in HELPERS:
         pod = helper(kind, {**TEMPLATE, "priorityClassName": "system-cluster-critical"})
         pod["metadata"] |= {"namespace": shared.name, "ownerReferences": []}
@@ -415,7 +415,7 @@ def test_helper_pods_are_admitted_like_the_nodes(shared: Namespace) -> None:
         assert answer.code == 201, answer.message
 
 
-def test_http_route_is_created_once_the_gateway_api_is_installed(small: Namespace, operator: Operator) -> None:
+def test_http_route_is_created_once_the_gateway_api_is_installed(small, operator):
     def problems() -> str:
         return str(small.condition("Degraded").get("message"))
 
@@ -443,7 +443,7 @@ def test_http_route_is_created_once_the_gateway_api_is_installed(small: Namespac
     operator.wait_until(lambda: not small.objects("HTTPRoute"), "the deletion of the HTTPRoute")
 
 
-async def test_a_service_account_token_names_one_agent(small: Namespace, operator: Operator, tmp_path: Path) -> None:
+async def test_a_service_account_token_names_one_agent(small, operator, tmp_path):
     def create_token(account: str, *audiences: str) -> str:
         if account not in small.objects("ServiceAccount"):
             small.request("POST", "ServiceAccount", body={"metadata": {"name": account}})

@@ -1,7 +1,5 @@
 """The operator with `watchNamespaces` and the chart's Roles, while a namespace is forbidden or has bad objects."""
 
-from __future__ import annotations
-
 import contextlib
 import http.client
 import json
@@ -100,8 +98,8 @@ def wait_for_access(namespace: Namespace, status: int) -> None:
 
 
 def test_a_forbidden_namespace_does_not_affect_the_others_and_is_served_when_it_returns(
-    kubernetes: Kubernetes, environment: dict[str, str], tmp_path: Path
-) -> None:
+    kubernetes, environment, tmp_path
+):
     alpha, grow = Namespace(kubernetes.api, "alpha"), Namespace(kubernetes.api, "grow")
 
     # Deleting a namespace deletes its RoleBinding, so the operator gets the same 403 in both cases.
@@ -144,8 +142,8 @@ def wait_for_reason(namespace: Namespace, kind: str, name: str, reason: str) -> 
 
 
 def test_a_deep_object_is_invalid_on_its_own_for_the_leader_and_for_the_standby(
-    kubernetes: Kubernetes, environment: dict[str, str], deep: list[Any], tmp_path: Path
-) -> None:
+    kubernetes, environment, deep, tmp_path
+):
     bad, good = Namespace(kubernetes.api, "bad"), Namespace(kubernetes.api, "good")
     spec = {"source": {"configMapRef": {"name": "rules"}, "entry": "town.py"}, "parameters": {"A": deep}}
     ports = {"aw-1-a": free_port(), "aw-1-b": free_port()}

@@ -1,7 +1,5 @@
 """The Helm value ``worldDefaults`` reaches a World's objects on a real API server, and leaves them again."""
 
-from __future__ import annotations
-
 import contextlib
 import json
 import sys
@@ -12,7 +10,6 @@ from typing import Any
 import pytest
 
 from agentworld_operator.kube import KINDS
-from localcluster.kubernetes_tools import Toolset
 from tests.chart.api_server import running
 from tests.chart.helm import CHART, Helm, Manifest
 from tests.chart.toolsets import require
@@ -59,7 +56,7 @@ def all_objects(namespace: Namespace) -> list[Manifest]:
     return [{**item, "kind": kind} for kind, answer in answers.items() for item in answer.body.get("items", ())]
 
 
-def test_defaults_follow_the_chart(kubernetes: Kubernetes, toolset: Toolset, tmp_path: Path) -> None:
+def test_defaults_follow_the_chart(kubernetes, toolset, tmp_path):
     helm = Helm(require(toolset, "helm").path("helm"))
     install_chart(kubernetes, helm, tmp_path)
     small, own = create_namespace(kubernetes, "small"), create_namespace(kubernetes, "own")

@@ -1,7 +1,5 @@
 """A closed peer network on loopback: who is admitted over TLS and libp2p, and what a refused peer gets and learns."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import ssl
@@ -58,7 +56,7 @@ async def refused(network: TlsNetwork) -> None:
 
 
 @pytest.mark.parametrize("kind", ["tls", "libp2p"])
-async def test_a_peer_exchanges_data_only_while_it_is_listed(nets: Group, kind: str) -> None:
+async def test_a_peer_exchanges_data_only_while_it_is_listed(nets, kind):
     node = await start(nets, closed(), kind="both")
     await node.discovery.provide("blocks")
     peer = await start(nets, kind=kind, dials=[node])
@@ -81,7 +79,7 @@ async def test_a_peer_exchanges_data_only_while_it_is_listed(nets: Group, kind: 
     await eventually(lambda: not peer.connected())
 
 
-async def test_a_refused_dialer_learns_which_peer_id_to_list(nets: Group) -> None:
+async def test_a_refused_dialer_learns_which_peer_id_to_list(nets):
     node = await start(nets, closed())
     stranger = await start(nets, opened(OTHER_KEY), dials=[node])
     await eventually(lambda: bool(stranger.refusals()))
@@ -93,7 +91,7 @@ async def test_a_refused_dialer_learns_which_peer_id_to_list(nets: Group) -> Non
 
 
 @pytest.mark.parametrize("kind", ["tls", "libp2p"])
-async def test_a_stranger_at_a_listed_address_is_refused(nets: Group, kind: str) -> None:
+async def test_a_stranger_at_a_listed_address_is_refused(nets, kind):
     stranger = await start(nets, kind=kind)
     node = await start(nets, closed(), kind="both" if kind == "libp2p" else "tls")
     node.set_peers([dataclasses.replace(nets.peer(stranger), peer_id="")])
@@ -104,7 +102,7 @@ async def test_a_stranger_at_a_listed_address_is_refused(nets: Group, kind: str)
         assert f"add peer id {stranger.peer_id} to spec.network.allowedPeers of this World" in str(node.refusals()[0])
 
 
-async def test_only_admitted_peers_are_dialed(nets: Group) -> None:
+async def test_only_admitted_peers_are_dialed(nets):
     stranger, member, own = await start(nets), await start(nets), await start(nets, opened())
     node = await start(nets, closed(member))
     node.set_peers([nets.peer(stranger), nets.peer(member), Peer("", nets.peer(own).addresses)])
@@ -112,7 +110,7 @@ async def test_only_admitted_peers_are_dialed(nets: Group) -> None:
     assert (node.counters()["connections_refused"], stranger.counters()["connections_opened"]) == (0, 0)
 
 
-async def test_a_gateway_keeps_both_transports_when_the_network_is_closed(nets: Group) -> None:
+async def test_a_gateway_keeps_both_transports_when_the_network_is_closed(nets):
     validator = await start(nets, opened(), kind="both")
     gateway = await start(nets, opened(), kind="both", dials=[validator])
     await eventually(lambda: gateway.peer_id in validator.streams and gateway.peer_id in validator.libp2p.streams)
@@ -124,7 +122,7 @@ async def test_a_gateway_keeps_both_transports_when_the_network_is_closed(nets: 
     await eventually(lambda: gateway.peer_id in validator.streams and gateway.peer_id in validator.libp2p.streams)
 
 
-async def test_a_gateway_that_gets_a_new_key_first_stays_connected(nets: Group) -> None:
+async def test_a_gateway_that_gets_a_new_key_first_stays_connected(nets):
     validator = await start(nets, closed())
     gateway = await start(nets, closed(validator), dials=[validator])
     await ask_until(gateway, validator.peer_id, b"hello")
@@ -135,7 +133,7 @@ async def test_a_gateway_that_gets_a_new_key_first_stays_connected(nets: Group) 
     assert not original.is_closed
 
 
-async def test_the_proof_of_another_node_admits_no_peer(nets: Group) -> None:
+async def test_the_proof_of_another_node_admits_no_peer(nets):
     validator, gateway, stranger = await start(nets, closed()), await start(nets, opened()), await start(nets)
     stranger.gate.proofs = gateway.gate.proofs
     stranger.set_peers([nets.peer(validator)])
@@ -154,9 +152,7 @@ async def test_the_proof_of_another_node_admits_no_peer(nets: Group) -> None:
     ],
     ids=["a request", "gossip", "a request after its topics", "too many proofs", "a refusal"],
 )
-async def test_nothing_is_served_before_admission(
-    nets: Group, monkeypatch: pytest.MonkeyPatch, messages: list[tuple[Kind, bytes]]
-) -> None:
+async def test_nothing_is_served_before_admission(nets, monkeypatch, messages):
     def send_messages(dialing: tls_stream.TlsStream) -> None:
         writer = FrameWriter(queue_bytes=1024)
         for kind, body in messages:
@@ -171,9 +167,7 @@ async def test_nothing_is_served_before_admission(
     assert (received, node.counters()["requests_served"], node.connected()) == ([], 0, ())
 
 
-async def test_a_dialer_that_ignores_its_refusal_is_closed_by_the_handshake_timeout(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_dialer_that_ignores_its_refusal_is_closed_by_the_handshake_timeout(nets, monkeypatch):
     monkeypatch.setattr(tls, "_HANDSHAKE_TIMEOUT_SECONDS", 1.0)
     handle_message, dialing = tls_stream.TlsStream.handle_message, []
 
@@ -193,9 +187,7 @@ async def test_a_dialer_that_ignores_its_refusal_is_closed_by_the_handshake_time
 
 @pytest.mark.parametrize("protocol", ["agentworld/1", "agentworld/2"])
 @pytest.mark.parametrize("side", ["dials", "listens"])
-async def test_a_member_that_offers_a_protocol_without_proofs_or_claims_is_refused(
-    nets: Group, monkeypatch: pytest.MonkeyPatch, side: str, protocol: str
-) -> None:
+async def test_a_member_that_offers_a_protocol_without_proofs_or_claims_is_refused(nets, monkeypatch, side, protocol):
     member, node = await start(nets, opened()), await start(nets)
     node.restrict(closed(member))
     context: ssl.SSLContext = handshake.client_context.__wrapped__() if side == "dials" else member._context
@@ -208,7 +200,7 @@ async def test_a_member_that_offers_a_protocol_without_proofs_or_claims_is_refus
     assert node.counters()["connections_opened"] == 0
 
 
-async def test_a_gateway_exchanges_gossip_with_a_party_that_refuses_it(nets: Group) -> None:
+async def test_a_gateway_exchanges_gossip_with_a_party_that_refuses_it(nets):
     own, other, gateway = nets.make(), nets.make(), nets.make()
     for network, key in ((own, KEY), (other, OTHER_KEY), (gateway, KEY)):
         network.restrict(dataclasses.replace(closed(own, other, key=key), needs_relay=True))

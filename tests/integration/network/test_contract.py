@@ -3,8 +3,6 @@
 With both, a request takes the TLS stream, so the tests of requests leave that kind out.
 """
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -17,7 +15,6 @@ from tests.integration.network.support import (
     PATIENCE,
     TOPIC,
     AnyNetwork,
-    Group,
     ask_until,
     eventually,
     listen,
@@ -49,7 +46,7 @@ async def send_slow_request(client: AnyNetwork, server: AnyNetwork) -> asyncio.T
 
 
 @on_every_kind
-async def test_message_reaches_each_subscriber_of_its_topic_once_but_not_its_author(nets: Group) -> None:
+async def test_message_reaches_each_subscriber_of_its_topic_once_but_not_its_author(nets):
     one, two, three = await nets.mesh(3)
     own, second, third, other_topic = listen(one), listen(two), listen(three), listen(two, "aw.w.head")
     await publish_until(one, b"hello", lambda: bool(second) and bool(third))
@@ -66,7 +63,7 @@ async def test_message_reaches_each_subscriber_of_its_topic_once_but_not_its_aut
 
 
 @on_every_kind
-async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: Group) -> None:
+async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets):
     one, two = await nets.mesh(2)
     await one.request(two.peer_id, ECHO, bytes(100_000), timeout=PATIENCE)
     await eventually(lambda: one.links()[two.peer_id].round_trip_ms is not None)
@@ -79,7 +76,7 @@ async def test_link_reports_the_round_trip_and_the_bytes_of_a_connection(nets: G
 
 
 @on_every_kind
-async def test_message_for_one_peer_reaches_no_other_and_keeps_its_order(nets: Group) -> None:
+async def test_message_for_one_peer_reaches_no_other_and_keeps_its_order(nets):
     author, chosen, other = await nets.mesh(3)
     author.admit([chosen.peer_id, other.peer_id], banned=())
     got, others = listen(chosen), listen(other)
@@ -94,7 +91,7 @@ async def test_message_for_one_peer_reaches_no_other_and_keeps_its_order(nets: G
 
 
 @on_every_kind
-async def test_message_that_a_subscriber_refuses_is_not_relayed(nets: Group) -> None:
+async def test_message_that_a_subscriber_refuses_is_not_relayed(nets):
     author, relay, far = (nets.make() for _ in range(3))
     heard: list[bytes] = []
 
@@ -115,7 +112,7 @@ async def test_message_that_a_subscriber_refuses_is_not_relayed(nets: Group) -> 
 
 
 @on_every_kind
-async def test_network_without_peers_publishes_and_finds_nothing_and_its_requests_fail(nets: Group) -> None:
+async def test_network_without_peers_publishes_and_finds_nothing_and_its_requests_fail(nets):
     alone, stranger = nets.make(), nets.make()
     assert tuple(alone.counters()) == COUNTERS
     await alone.publish(TOPIC, b"nobody runs")
@@ -130,7 +127,7 @@ async def test_network_without_peers_publishes_and_finds_nothing_and_its_request
 
 
 @on_each_transport
-async def test_largest_message_and_request_arrive_and_larger_ones_are_refused(nets: Group) -> None:
+async def test_largest_message_and_request_arrive_and_larger_ones_are_refused(nets):
     one, two = await nets.mesh(2)
     got = listen(two)
     largest = b"x" * Limits().publish_bytes
@@ -146,7 +143,7 @@ async def test_largest_message_and_request_arrive_and_larger_ones_are_refused(ne
 
 
 @on_each_transport
-async def test_handler_gets_the_senders_id_and_each_concurrent_request_gets_its_own_response(nets: Group) -> None:
+async def test_handler_gets_the_senders_id_and_each_concurrent_request_gets_its_own_response(nets):
     one, two = await nets.mesh(2)
 
     async def who(peer_id: str, payload: bytes) -> bytes:
@@ -166,7 +163,7 @@ async def test_handler_gets_the_senders_id_and_each_concurrent_request_gets_its_
 
 
 @on_each_transport
-async def test_errors_of_the_handler_and_its_oversized_response_fail_the_request(nets: Group) -> None:
+async def test_errors_of_the_handler_and_its_oversized_response_fail_the_request(nets):
     one, two = await nets.mesh(2, limits=Limits(request_bytes=1000))
 
     async def fail(_peer_id: str, payload: bytes) -> bytes:
@@ -194,7 +191,7 @@ async def test_errors_of_the_handler_and_its_oversized_response_fail_the_request
 
 
 @on_each_transport
-async def test_slow_request_times_out_without_blocking_others(nets: Group) -> None:
+async def test_slow_request_times_out_without_blocking_others(nets):
     one, two = await nets.mesh(2)
     gate = asyncio.Event()
 
@@ -214,7 +211,7 @@ async def test_slow_request_times_out_without_blocking_others(nets: Group) -> No
 
 
 @on_each_transport
-async def test_concurrent_request_limits_apply_at_both_client_and_server(nets: Group) -> None:
+async def test_concurrent_request_limits_apply_at_both_client_and_server(nets):
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=3, serve_per_peer=2))
     gate = asyncio.Event()
     running = 0
@@ -246,7 +243,7 @@ async def test_concurrent_request_limits_apply_at_both_client_and_server(nets: G
 
 
 @on_each_transport
-async def test_canceled_request_frees_its_slot(nets: Group) -> None:
+async def test_canceled_request_frees_its_slot(nets):
     one, two = await nets.mesh(2, limits=Limits(requests_per_peer=1))
     waiting = await send_slow_request(one, two)
     waiting.cancel()
@@ -256,7 +253,7 @@ async def test_canceled_request_frees_its_slot(nets: Group) -> None:
 
 
 @on_every_kind
-async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_identity(nets: Group) -> None:
+async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_identity(nets):
     one, two, three = await nets.mesh(3)
     got = listen(one)
     await publish_until(two, b"before", lambda: (two.peer_id, b"before") in got)
@@ -273,7 +270,7 @@ async def test_gossip_and_requests_resume_after_a_peer_restarts_with_the_same_id
 
 
 @on_every_kind
-async def test_offline_peer_is_redialed_until_it_starts(nets: Group) -> None:
+async def test_offline_peer_is_redialed_until_it_starts(nets):
     one, late = nets.make(), nets.make()
     await late.start()  # to learn its port
     await late.stop()
@@ -288,7 +285,7 @@ async def test_offline_peer_is_redialed_until_it_starts(nets: Group) -> None:
 
 
 @on_every_kind
-async def test_stop_fails_the_requests_of_both_ends_is_idempotent_and_allows_a_new_start(nets: Group) -> None:
+async def test_stop_fails_the_requests_of_both_ends_is_idempotent_and_allows_a_new_start(nets):
     one, two = await nets.mesh(2)
     got = listen(one)
     outbound, inbound = await send_slow_request(one, two), await send_slow_request(two, one)
@@ -312,7 +309,7 @@ async def test_stop_fails_the_requests_of_both_ends_is_idempotent_and_allows_a_n
 
 
 @on_every_kind
-async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets: Group) -> None:
+async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets):
     one, two, three = await nets.mesh(3)
     assert one.discovery.heard_by is None
     await one.discovery.provide("/aw/world/w/blocks/0")
@@ -324,7 +321,7 @@ async def test_providers_are_found_by_all_and_an_unknown_key_has_none(nets: Grou
 
 
 @on_every_kind
-async def test_banned_peer_is_disconnected_until_the_ban_ends(nets: Group) -> None:
+async def test_banned_peer_is_disconnected_until_the_ban_ends(nets):
     one, two, three = await nets.mesh(3)
     one.admit((), banned=(two.peer_id,))
     await eventually(lambda: one.connected() == (three.peer_id,) == two.connected())
@@ -336,7 +333,7 @@ async def test_banned_peer_is_disconnected_until_the_ban_ends(nets: Group) -> No
 
 
 @on_every_kind
-async def test_unlisted_provider_is_found_through_a_common_peer_and_accepts_an_unlisted_seeker(nets: Group) -> None:
+async def test_unlisted_provider_is_found_through_a_common_peer_and_accepts_an_unlisted_seeker(nets):
     provider, common, seeker = await nets.start(3)
     for network in (provider, seeker):
         network.set_peers([nets.peer(common)])
@@ -350,7 +347,7 @@ async def test_unlisted_provider_is_found_through_a_common_peer_and_accepts_an_u
 
 
 @on_every_kind
-async def test_discovery_validates_values_and_keeps_the_highest_version(nets: Group) -> None:
+async def test_discovery_validates_values_and_keeps_the_highest_version(nets):
     def number_of(value: bytes) -> int:
         if not value.isdigit():
             raise InvalidField("is no number", field="value")

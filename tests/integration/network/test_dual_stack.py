@@ -1,7 +1,5 @@
 """A node that listens on a wildcard address is reachable over both IPv4 and IPv6."""
 
-from __future__ import annotations
-
 import socket
 
 import pytest
@@ -13,7 +11,7 @@ from tests.integration.network.support import ECHO, ask_until, echo, fresh_seed,
 
 @pytest.mark.parametrize("kind", ["tls", "libp2p"])
 @pytest.mark.parametrize("listens_on", ["0.0.0.0", "::"])
-async def test_wildcard_address_accepts_ipv4_and_ipv6(kind: str, listens_on: str) -> None:
+async def test_wildcard_address_accepts_ipv4_and_ipv6(kind, listens_on):
     if not socket.has_dualstack_ipv6():
         pytest.skip("this kernel has no IPv6")
     async with group(kind) as networks:

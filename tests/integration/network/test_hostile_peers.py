@@ -1,7 +1,5 @@
 """Unknown and misbehaving peers, on both transports and at each layer of libp2p."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -142,14 +140,14 @@ MALFORMED = {
 
 
 @pytest.mark.parametrize(("protocol", "name"), [(key, name) for key, cases in MALFORMED.items() for name in cases])
-async def test_malformed_stream_closes_the_connection(nets: Group, protocol: TProtocol, name: str) -> None:
+async def test_malformed_stream_closes_the_connection(nets, protocol, name):
     victim, evil = await mesh(nets, 2)
     await misbehave(evil, victim, protocol, sender(MALFORMED[protocol][name]))
     await eventually(lambda: victim.counters()["malformed"] > 0 and victim.counters()["connections_aborted"] > 0)
     await assert_healthy(victim, evil)  # it may connect again
 
 
-async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets: Group) -> None:
+async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets):
     victim, friend, evil = await mesh(nets, 3)
     got = listen_to_payloads(victim)
     author = ID.from_base58(friend.peer_id).to_bytes()
@@ -175,7 +173,7 @@ async def test_forged_messages_are_dropped_without_disconnecting_the_relay(nets:
     assert set(got) == {b"still listening?"}
 
 
-async def test_broken_negotiations_and_streams_do_not_affect_the_node(nets: Group) -> None:
+async def test_broken_negotiations_and_streams_do_not_affect_the_node(nets):
     victim, friend, evil = await mesh(nets, 3)
     await misbehave(evil, victim, channels.PROTOCOL, sender(frame(Kind.REQUEST, 1, b"half", length=100), close=True))
     await assert_healthy(victim, friend)
@@ -194,7 +192,7 @@ async def test_broken_negotiations_and_streams_do_not_affect_the_node(nets: Grou
         await assert_healthy(victim, friend)
 
 
-async def test_opening_too_many_streams_closes_the_connection(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_opening_too_many_streams_closes_the_connection(nets, monkeypatch):
     # otherwise a ping timeout could also close the flooded connection
     monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)
     victim, friend, evil = await mesh(nets, 3)
@@ -214,7 +212,7 @@ async def test_opening_too_many_streams_closes_the_connection(nets: Group, monke
     assert victim.counters()["connections_aborted"] < 10
 
 
-async def test_malformed_data_inside_an_encrypted_connection_does_not_affect_the_node(nets: Group) -> None:
+async def test_malformed_data_inside_an_encrypted_connection_does_not_affect_the_node(nets):
     victim, friend, evil = await mesh(nets, 3)
 
     async def work(session: Session) -> None:
@@ -228,7 +226,7 @@ async def test_malformed_data_inside_an_encrypted_connection_does_not_affect_the
 
 
 @on_both
-async def test_malformed_and_idle_tcp_connections_do_not_affect_the_node(nets: Group) -> None:
+async def test_malformed_and_idle_tcp_connections_do_not_affect_the_node(nets):
     victim, friend = await mesh(nets, 2)
     for data in (b"", b"GET / HTTP/1.1\r\n\r\n", RNG.randbytes(5000), b"\x13/multistream/1.0.0\n" + RNG.randbytes(99)):
         for _ in range(10):
@@ -240,7 +238,7 @@ async def test_malformed_and_idle_tcp_connections_do_not_affect_the_node(nets: G
     silent.close()
 
 
-async def test_closed_connections_release_their_inbound_slots(nets: Group) -> None:
+async def test_closed_connections_release_their_inbound_slots(nets):
     victim, friend = await mesh(nets, 2)
 
     async def narrow(session: Session) -> None:
@@ -257,7 +255,7 @@ async def test_closed_connections_release_their_inbound_slots(nets: Group) -> No
 
 
 @on_both
-async def test_dial_fails_if_the_peer_has_a_different_identity(nets: Group) -> None:
+async def test_dial_fails_if_the_peer_has_a_different_identity(nets):
     (one, two), stranger = await nets.start(2), nets.make()
     one.set_peers([Peer(stranger.peer_id, (f"127.0.0.1:{two.port}",))])
     await eventually(lambda: one.counters()["dial_failures"] >= 2)
@@ -265,7 +263,7 @@ async def test_dial_fails_if_the_peer_has_a_different_identity(nets: Group) -> N
 
 
 @on_both
-async def test_address_without_a_peer_id_accepts_any_identity(nets: Group) -> None:
+async def test_address_without_a_peer_id_accepts_any_identity(nets):
     (one, two), three = await nets.start(2), nets.make()
     one.set_peers([Peer("", (f"127.0.0.1:{two.port}",))])
     await eventually(lambda: one.connected() == (two.peer_id,))
@@ -276,9 +274,7 @@ async def test_address_without_a_peer_id_accepts_any_identity(nets: Group) -> No
     await eventually(lambda: one.connected() == (three.peer_id,))
 
 
-async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_nothing(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_nothing(nets, monkeypatch):
     monkeypatch.setattr(kademlia, "_MAX_PROVIDER_KEYS", 4)
     quiet, busy = await mesh(nets, 2)
 
@@ -292,9 +288,7 @@ async def test_provider_records_from_peers_are_bounded_on_a_node_that_provides_n
 
 
 @on_both
-async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(nets, monkeypatch):
     monkeypatch.setattr(dialer, "_MAX_BACKOFF_SECONDS", 0.2)
     gate = nets.make(limits=Limits(unknown_peers=1))
     first, second, known = (nets.make() for _ in range(3))
@@ -311,7 +305,7 @@ async def test_unknown_peers_are_limited_but_known_peers_can_always_connect(
     await eventually(lambda: second.peer_id in gate.connected())
 
 
-async def test_peer_that_refuses_a_provider_record_is_not_counted_in_heard_by(nets: Group) -> None:
+async def test_peer_that_refuses_a_provider_record_is_not_counted_in_heard_by(nets):
     provider, full, other = await mesh(nets, 3)
 
     async def take_one(session: Session) -> None:
@@ -325,7 +319,7 @@ async def test_peer_that_refuses_a_provider_record_is_not_counted_in_heard_by(ne
 
 
 @on_both
-async def test_value_with_a_long_key_is_found_through_a_common_peer(nets: Group) -> None:
+async def test_value_with_a_long_key_is_found_through_a_common_peer(nets):
     keeper, common, seeker = await nets.start(3)
     for network in (keeper, seeker):
         network.set_peers([nets.peer(common)])
@@ -336,9 +330,7 @@ async def test_value_with_a_long_key_is_found_through_a_common_peer(nets: Group)
     assert list(await seeker.discovery.get(key)) == [b"value"]
 
 
-async def test_peer_that_accepts_but_never_responds_is_removed_from_the_routing_table(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_peer_that_accepts_but_never_responds_is_removed_from_the_routing_table(nets, monkeypatch):
     monkeypatch.setattr(kademlia, "_DIAL_TIMEOUT_SECONDS", 0.5)
     seeker, provider = await mesh(nets, 2)
     peers = [ID.from_base58(TlsNetwork(NetworkConfig(seed=fresh_seed())).peer_id) for _ in range(10)]
@@ -359,7 +351,7 @@ async def test_peer_that_accepts_but_never_responds_is_removed_from_the_routing_
     assert {*await in_network(seeker, known)} <= {provider.peer_id}
 
 
-async def test_one_peer_cannot_crowd_out_honest_providers(nets: Group) -> None:
+async def test_one_peer_cannot_crowd_out_honest_providers(nets):
     seeker, honest, liar = await mesh(nets, 3)
     key = "/aw/world/w/blocks/0"
 
@@ -377,9 +369,7 @@ async def test_one_peer_cannot_crowd_out_honest_providers(nets: Group) -> None:
 
 
 @on_both
-async def test_local_addresses_learned_from_remote_peers_are_not_dialed(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_local_addresses_learned_from_remote_peers_are_not_dialed(nets, monkeypatch):
     seeker, provider = await mesh(nets, 2)
     await provider.discovery.provide("key")
     (near,) = await seeker.discovery.providers("key")
@@ -389,19 +379,19 @@ async def test_local_addresses_learned_from_remote_peers_are_not_dialed(
     assert [resolve("127.0.0.1", remote_only=peer.from_afar).result() for peer in (near, far)] == [["127.0.0.1"], []]
 
 
-def test_remote_only_resolution_excludes_localhost() -> None:
+def test_remote_only_resolution_excludes_localhost():
     assert resolve("localhost").result()
     assert resolve("localhost", remote_only=True).result() == []
 
 
-def test_is_local_distinguishes_local_from_routable_addresses() -> None:
+def test_is_local_distinguishes_local_from_routable_addresses():
     local = ("127.0.0.1", "::1", "::ffff:127.0.0.1", "fe80::1", "0.0.0.0", "224.0.0.1")
     assert all(map(is_local, local))
     assert not any(map(is_local, ("10.1.2.3", "192.168.1.2", "2001:db8::1")))
 
 
 @pytest.mark.parametrize("how", ["in silence", "with an error"])
-async def test_failed_libp2p_host_restarts_with_its_subscriptions_and_peers(nets: Group, how: str) -> None:
+async def test_failed_libp2p_host_restarts_with_its_subscriptions_and_peers(nets, how):
     victim, friend = await mesh(nets, 2)
 
     async def fail() -> None:
@@ -420,7 +410,7 @@ async def test_failed_libp2p_host_restarts_with_its_subscriptions_and_peers(nets
     assert await ask_until(victim, friend.peer_id, b"back") == b"back"
 
 
-async def test_connection_lost_without_a_notification_is_detected_and_reopened(nets: Group) -> None:
+async def test_connection_lost_without_a_notification_is_detected_and_reopened(nets):
     victim, friend = await mesh(nets, 2)
 
     async def lose(session: Session) -> None:
@@ -440,7 +430,7 @@ async def test_connection_lost_without_a_notification_is_detected_and_reopened(n
 
 
 @on_both
-async def test_start_reports_a_port_in_use(nets: Group) -> None:
+async def test_start_reports_a_port_in_use(nets):
     (first,) = await mesh(nets, 1)
     second = TlsNetwork(NetworkConfig(seed=fresh_seed(), listen_port=first.port))
     threads = running_threads()
@@ -450,7 +440,7 @@ async def test_start_reports_a_port_in_use(nets: Group) -> None:
 
 
 @on_both
-async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets, monkeypatch):
     outage = {"aurora-0.peers": socket.EAI_AGAIN, "aurora-1.peers": socket.EAI_NONAME}
 
     def getaddrinfo(host: str, *_: Any, **_options: Any) -> list[Any]:
@@ -467,7 +457,7 @@ async def test_dns_outage_is_reported_but_an_unknown_name_is_not(nets: Group, mo
 
 
 @pytest.mark.parametrize("text", ["", "x", "12D3Koo", "QmYyQSo1c1Ym7orWxLYvCrM2EmxFTANf8wXmmE7DWjhx5N", "0OIl"])
-async def test_invalid_peer_ids_are_refused(nets: Group, text: str) -> None:
+async def test_invalid_peer_ids_are_refused(nets, text):
     one = nets.make()
     with pytest.raises(InvalidField):
         one.set_peers([Peer(text)])
@@ -475,6 +465,6 @@ async def test_invalid_peer_ids_are_refused(nets: Group, text: str) -> None:
         await one.request(text, "/x", b"", timeout=1)
 
 
-def test_seed_of_the_wrong_length_is_refused() -> None:
+def test_seed_of_the_wrong_length_is_refused():
     with pytest.raises(InvalidField):
         TlsNetwork(NetworkConfig(seed=os.urandom(31)))

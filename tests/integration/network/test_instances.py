@@ -1,7 +1,5 @@
 """A copy with the same keys stays out of its living original's peer network, and replaces a dead one."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import hashlib
@@ -116,7 +114,7 @@ async def world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterato
 
 
 @pytest.mark.parametrize("is_dialed", [False, True])
-async def test_a_copy_and_its_gateway_stay_apart_for_good(world: World, is_dialed: bool) -> None:
+async def test_a_copy_and_its_gateway_stay_apart_for_good(world, is_dialed):
     ada, bo = await world.start_pair()
     copy, gateway = await world.start("ada-0", COPY), await world.start("ada-gateway", COPY)
     await gateway.connect(copy)
@@ -131,7 +129,7 @@ async def test_a_copy_and_its_gateway_stay_apart_for_good(world: World, is_diale
     await (await world.start("ada-0", LATER_COPY)).connect(bo)
 
 
-async def test_a_member_without_the_original_does_not_let_the_copy_in(world: World) -> None:
+async def test_a_member_without_the_original_does_not_let_the_copy_in(world):
     world.found("ada-0", "bo-0", "cy-0")
     _, bo = await world.start_pair()
     cy, copy = await world.start("cy-0"), await world.start("ada-0", COPY)
@@ -144,7 +142,7 @@ async def test_a_member_without_the_original_does_not_let_the_copy_in(world: Wor
     assert cy.network.counters()["connections_opened"] == 0
 
 
-async def test_an_original_between_two_dials_is_found(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_original_between_two_dials_is_found(world, monkeypatch):
     monkeypatch.setattr(instances, "LOOK_MS", FOREVER_MS)
     ada, bo, copy = await world.start("ada-0"), await world.start("bo-0"), await world.start("ada-0", COPY)
     copy.dial(bo)
@@ -153,14 +151,12 @@ async def test_an_original_between_two_dials_is_found(world: World, monkeypatch:
     await copy.reaches(Stage.APART)
 
 
-async def test_a_copy_finds_its_original_at_its_own_public_address(world: World) -> None:
+async def test_a_copy_finds_its_original_at_its_own_public_address(world):
     world.found("ada-0", "bo-0", address=(await world.start("ada-0")).address)
     await (await world.start("ada-0", COPY)).reaches(Stage.APART)
 
 
-async def test_a_recovery_replaces_a_dead_connection_and_searches_only_once(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_recovery_replaces_a_dead_connection_and_searches_only_once(world, monkeypatch):
     monkeypatch.setattr(instance_guard, "PROBE_SECONDS", 0.1)
     ada, bo = await world.start_pair()
     ada.dial()
@@ -173,13 +169,13 @@ async def test_a_recovery_replaces_a_dead_connection_and_searches_only_once(
     assert (await world.start("ada-0", COPY)).guard.problem() == instances.SEARCHING
 
 
-async def test_an_objection_in_the_bucket_ends_a_search_that_reaches_no_peer(world: World) -> None:
+async def test_an_objection_in_the_bucket_ends_a_search_that_reaches_no_peer(world):
     copy = await world.start("ada-0", COPY)
     copy.guard.has_original_objected = lambda: True
     await copy.reaches(Stage.APART)
 
 
-async def test_an_objection_in_the_bucket_removes_a_copy_that_has_joined(world: World) -> None:
+async def test_an_objection_in_the_bucket_removes_a_copy_that_has_joined(world):
     copy, bo = await world.start_pair(COPY)
     gateway = await world.start("ada-gateway", COPY)
     await gateway.connect(copy, bo)
@@ -188,11 +184,11 @@ async def test_an_objection_in_the_bucket_removes_a_copy_that_has_joined(world: 
     await (await world.start("ada-0")).connect(bo)
 
 
-async def test_all_parties_recover_at_once(world: World) -> None:
+async def test_all_parties_recover_at_once(world):
     await (await world.start("ada-0", COPY)).connect(await world.start("bo-0", LATER_COPY))
 
 
-async def test_a_replaced_original_waits_until_the_copy_has_gone(world: World) -> None:
+async def test_a_replaced_original_waits_until_the_copy_has_gone(world):
     copy, bo = await world.start_pair(COPY)
     ada = await world.start("ada-0")
     ada.dial(bo, copy)
@@ -204,14 +200,14 @@ async def test_a_replaced_original_waits_until_the_copy_has_gone(world: World) -
     assert bo.absences
 
 
-async def test_a_stranger_cannot_lock_a_member_out(world: World) -> None:
+async def test_a_stranger_cannot_lock_a_member_out(world):
     bo, stranger = await world.start("bo-0"), await world.start("ada-stranger", "f" * 32)
     await bo.connect(stranger)
     await (await world.start("ada-0", COPY)).connect(bo)
     assert not bo.has(stranger)
 
 
-async def test_a_lying_party_cannot_stop_a_recovery(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_lying_party_cannot_stop_a_recovery(world, monkeypatch):
     monkeypatch.setattr(instances, "STRAGGLER_MS", 0)
     world.found("ada-0", "bo-0", "cy-0", "di-0")
     liar, cy, di = [await world.start(name) for name in ("bo-0", "cy-0", "di-0")]
@@ -225,7 +221,7 @@ async def test_a_lying_party_cannot_stop_a_recovery(world: World, monkeypatch: p
     await copy.connect(cy, di)
 
 
-async def test_an_original_is_protected_before_and_after_it_gets_an_id(world: World) -> None:
+async def test_an_original_is_protected_before_and_after_it_gets_an_id(world):
     ada, bo = await world.start_pair("")
     copy = await world.start("ada-0", COPY)
     await copy.is_refused_by(bo)
@@ -235,7 +231,7 @@ async def test_an_original_is_protected_before_and_after_it_gets_an_id(world: Wo
     assert bo.network.counters()["connections_opened"] == 1
 
 
-async def test_a_member_without_a_claim_does_not_end_a_search(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_member_without_a_claim_does_not_end_a_search(world, monkeypatch):
     monkeypatch.setattr(instances, "STRAGGLER_MS", 0)
     bo, copy = await world.start("bo-0", "", kind="libp2p"), await world.start("ada-0", COPY, kind="both")
     port, peer_id = bo.network.port, bo.network.peer_id
@@ -243,7 +239,7 @@ async def test_a_member_without_a_claim_does_not_end_a_search(world: World, monk
     assert not copy.guard._search.is_over(FOREVER_MS**2, others=[peer_id], is_quorum_alone=False)
 
 
-async def test_a_stream_without_a_claim_is_closed(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_stream_without_a_claim_is_closed(world, monkeypatch):
     ada, bo = await world.start("ada-0"), await world.start("bo-0")
     monkeypatch.setattr(tls_stream.TlsStream, "_request_setup", lambda stream: stream.send_names(Kind.TOPICS, []))
     with pytest.raises(PeerUnavailable):
@@ -251,7 +247,7 @@ async def test_a_stream_without_a_claim_is_closed(world: World, monkeypatch: pyt
     assert (bo.network.counters()["malformed"], bo.network.counters()["connections_opened"]) == (1, 0)
 
 
-async def test_a_living_node_without_an_id_is_not_replaced_by_one_that_has_an_id(world: World) -> None:
+async def test_a_living_node_without_an_id_is_not_replaced_by_one_that_has_an_id(world):
     ada, bo = await world.start_pair("")
     await (await world.start("ada-0")).is_refused_by(bo)
     assert bo.has(ada)
@@ -259,7 +255,7 @@ async def test_a_living_node_without_an_id_is_not_replaced_by_one_that_has_an_id
     await world.nodes[-1].connect(bo)
 
 
-async def test_a_copied_world_reaches_its_original_over_neither_transport(world: World) -> None:
+async def test_a_copied_world_reaches_its_original_over_neither_transport(world):
     world.found("w-0", "w-1", is_shared=False)
     original = await world.start("w-1", kind="both")
     copy, sibling = await world.start("w-0", COPY, kind="both"), await world.start("w-1", COPY, kind="both")
@@ -271,7 +267,7 @@ async def test_a_copied_world_reaches_its_original_over_neither_transport(world:
     assert (original.network.counters()["connections_opened"], copy.guard.problem()) == (0, None)
 
 
-async def test_an_observer_follows_a_recovery_but_never_bridges_two_instances(world: World) -> None:
+async def test_an_observer_follows_a_recovery_but_never_bridges_two_instances(world):
     world.found("w-0", "w-1", is_shared=False)
     original, drill = await world.start("w-0"), await world.start("w-1", COPY)
     observer = await world.start("observer", "")
@@ -287,9 +283,7 @@ async def test_an_observer_follows_a_recovery_but_never_bridges_two_instances(wo
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_alive", [True, False])
-async def test_a_search_with_the_default_delays_tells_a_live_original_from_a_frozen_one(
-    world: World, monkeypatch: pytest.MonkeyPatch, is_alive: bool
-) -> None:
+async def test_a_search_with_the_default_delays_tells_a_live_original_from_a_frozen_one(world, monkeypatch, is_alive):
     monkeypatch.undo()
     world.found("ada-0", "bo-0", "cy-0", "absent-0")
     ada, bo = await world.start_pair()

@@ -1,12 +1,9 @@
 """Gossip over libp2p: delivery to all subscribers, relaying, and limits on duplicates and queues."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 from collections.abc import Sequence
 
-import pytest
 import trio
 from libp2p.abc import INetStream
 from libp2p.custom_types import TProtocol
@@ -18,7 +15,6 @@ from tests.integration.network.support import (
     PATIENCE,
     TOPIC,
     AnyNetwork,
-    Group,
     eventually,
     in_network,
     listen,
@@ -30,9 +26,7 @@ from tests.integration.network.support import (
 pytestmark = on("libp2p")
 
 
-async def test_subscription_made_during_the_pubsub_handshake_reaches_the_peer(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_subscription_made_during_the_pubsub_handshake_reaches_the_peer(nets, monkeypatch):
     one, two = await nets.start(2)
     greeting = asyncio.Event()
     loop = asyncio.get_running_loop()
@@ -68,7 +62,7 @@ def heard_by_others(author: AnyNetwork, got: list[list[tuple[str, bytes]]]) -> b
     return sum(author.peer_id in dict(heard) for heard in got) == len(got) - 1
 
 
-async def test_messages_are_not_relayed_in_a_full_mesh(nets: Group) -> None:
+async def test_messages_are_not_relayed_in_a_full_mesh(nets):
     networks = await nets.mesh(4)
     got = [listen(network) for network in networks]
     for network in networks:
@@ -81,7 +75,7 @@ async def test_messages_are_not_relayed_in_a_full_mesh(nets: Group) -> None:
     assert sum(network.counters()["duplicates"] for network in networks) - before <= 600  # relaying would cause 1,200
 
 
-async def test_messages_are_relayed_to_peers_not_connected_to_the_author(nets: Group) -> None:
+async def test_messages_are_relayed_to_peers_not_connected_to_the_author(nets):
     one, between, three = await nets.start(3)
     one.set_peers([nets.peer(between)])
     between.set_peers([nets.peer(one), nets.peer(three)])
@@ -95,7 +89,7 @@ async def test_messages_are_relayed_to_peers_not_connected_to_the_author(nets: G
     assert one.peer_id not in three.connected()
 
 
-async def test_outbound_queue_is_bounded_in_messages_and_bytes(nets: Group) -> None:
+async def test_outbound_queue_is_bounded_in_messages_and_bytes(nets):
     one, _ = await nets.mesh(2, limits=Limits(queue_messages=2, queue_bytes=1000))
     dropped = []
     for size in (600, 600, 0, 0):  # within one event loop iteration, so that the queue cannot drain

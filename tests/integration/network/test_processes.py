@@ -1,11 +1,9 @@
 """Networks in real processes that are killed, restarted and frozen."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
 import pytest
@@ -49,7 +47,7 @@ async def nodes(kind: str) -> AsyncIterator[tuple[TlsNetwork, TlsNetwork, NodePr
             await process.kill()
 
 
-async def test_killed_process_reconnects_after_a_restart_and_imports_no_unused_libp2p_modules(kind: str) -> None:
+async def test_killed_process_reconnects_after_a_restart_and_imports_no_unused_libp2p_modules(kind):
     async with nodes(kind) as (here, well, process, peers):
         at_here, at_well = listen(here), listen(well)
 
@@ -74,7 +72,7 @@ async def test_killed_process_reconnects_after_a_restart_and_imports_no_unused_l
         assert here.counters()["host_failures"] == 0
 
 
-async def test_frozen_peer_blocks_neither_other_peers_nor_a_stop(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_frozen_peer_blocks_neither_other_peers_nor_a_stop(kind, monkeypatch):
     # Keep the connection open, however long the peer stays frozen.
     monkeypatch.setattr(stream, "PING_TIMEOUT_SECONDS", 1000.0)
     async with nodes(kind) as (here, well, frozen, _):
@@ -108,9 +106,7 @@ async def test_frozen_peer_blocks_neither_other_peers_nor_a_stop(kind: str, monk
             await large
 
 
-async def test_frozen_peer_is_disconnected_under_load_and_reconnects_on_waking(
-    kind: str, shorten: Callable[..., None]
-) -> None:
+async def test_frozen_peer_is_disconnected_under_load_and_reconnects_on_waking(kind, shorten):
     shorten(stream, "PING_TIMEOUT_SECONDS", 2.0)
     async with nodes(kind) as (here, well, frozen, _):
         got = listen_to_payloads(well)

@@ -1,7 +1,5 @@
 """TLS streams on loopback: authentication, limits, and the errors that close a stream."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket
@@ -50,7 +48,7 @@ def frame(kind: int, body: bytes) -> bytes:
     ],
     ids=["a long frame", "an unknown kind", "no topic", "not text", "too many topics", "endless pieces"],
 )
-async def test_malformed_frame_closes_the_stream_and_the_peer_may_reconnect(nets: Group, garbage: bytes) -> None:
+async def test_malformed_frame_closes_the_stream_and_the_peer_may_reconnect(nets, garbage):
     one, two, got = await pair(nets)
     before = one.streams[two.peer_id]
     two.streams[one.peer_id]._transport.write(garbage)
@@ -59,7 +57,7 @@ async def test_malformed_frame_closes_the_stream_and_the_peer_may_reconnect(nets
     assert await ask_until(two, one.peer_id, b"forgiven") == b"forgiven"
 
 
-async def test_message_one_byte_over_the_limit_closes_the_stream(nets: Group) -> None:
+async def test_message_one_byte_over_the_limit_closes_the_stream(nets):
     one, two, got = await pair(nets)
     before = one.streams[two.peer_id]
     two.streams[one.peer_id].send_gossip(
@@ -69,7 +67,7 @@ async def test_message_one_byte_over_the_limit_closes_the_stream(nets: Group) ->
     assert got == []
 
 
-async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(nets: Group) -> None:
+async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(nets):
     one, two, _ = await pair(nets)
     for number in range(40):
         await two.publish(TOPIC, bytes([number]) * Limits().publish_bytes)
@@ -77,7 +75,7 @@ async def test_gossip_queue_is_bounded_and_a_flood_does_not_block_requests(nets:
     assert await two.request(one.peer_id, ECHO, bytes(10**6), timeout=PATIENCE) == bytes(10**6)
 
 
-async def test_gossip_overtakes_large_responses(nets: Group) -> None:
+async def test_gossip_overtakes_large_responses(nets):
     one, two, got = await pair(nets)
     long, answered = bytes(Limits().request_bytes), asyncio.Event()
 
@@ -96,7 +94,7 @@ async def test_gossip_overtakes_large_responses(nets: Group) -> None:
     assert (len(got), done) == (1, [False])
 
 
-async def test_vote_overtakes_a_backlog_and_the_link_counts_it_until_it_is_delivered(nets: Group) -> None:
+async def test_vote_overtakes_a_backlog_and_the_link_counts_it_until_it_is_delivered(nets):
     one, two, got = await pair(nets)
     votes = "aw.w.consensus.vote"
     one.subscribe(votes, lambda _author, payload: got.append(payload))
@@ -124,7 +122,7 @@ async def test_vote_overtakes_a_backlog_and_the_link_counts_it_until_it_is_deliv
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("use", ["write", "set_option"])
-def test_stream_can_be_used_until_it_learns_that_its_socket_is_closed(run, use: str) -> None:
+def test_stream_can_be_used_until_it_learns_that_its_socket_is_closed(run, use):
     async def scenario() -> int:
         async with group("tls") as nets, asyncio.timeout(PATIENCE):
             one, two, _ = await pair(nets)
@@ -148,7 +146,7 @@ def test_stream_can_be_used_until_it_learns_that_its_socket_is_closed(run, use: 
     assert run(scenario()) > 0
 
 
-async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_author_is_not(nets: Group) -> None:
+async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_author_is_not(nets):
     _, two, got = await pair(nets)
     two.subscribe(TOPIC, lambda *_: None)
     for payload in (b"same", b"same"):
@@ -158,7 +156,7 @@ async def test_signed_repetition_is_dropped_but_the_same_payload_of_another_auth
     assert two.counters()["dropped_repeats"] == 1
 
 
-async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_handshakes_do_not_lock_out_other_hosts(nets, monkeypatch):
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES", 8)
     monkeypatch.setattr(tls, "_MAX_HANDSHAKES_PER_HOST", 4)
     gate, member = await nets.start(2)
@@ -173,7 +171,7 @@ async def test_idle_handshakes_do_not_lock_out_other_hosts(nets: Group, monkeypa
         assert await ask_until(member, gate.peer_id, b"in") == b"in"
 
 
-async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, shorten, monkeypatch) -> None:
+async def test_tls_client_without_an_identity_proof_is_not_served(nets, shorten, monkeypatch):
     (one,) = await nets.mesh(1)
     request = frame(Kind.TOPICS, b"") + frame(Kind.REQUEST, encode_request(ECHO, bytes(200)))
     plain, older = (ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) for _ in range(2))
@@ -198,7 +196,7 @@ async def test_tls_client_without_an_identity_proof_is_not_served(nets: Group, s
     assert (one.connected(), one.counters()["requests_served"]) == ((), 0)
 
 
-async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets: Group) -> None:
+async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets):
     one, two = await nets.start(2)
     passed = []
 
@@ -225,7 +223,7 @@ async def test_man_in_the_middle_with_its_own_certificate_is_rejected(nets: Grou
     assert one.connected() == two.connected() == ()
 
 
-async def test_simultaneous_dials_leave_both_ends_with_the_same_stream(nets: Group) -> None:
+async def test_simultaneous_dials_leave_both_ends_with_the_same_stream(nets):
     for _ in range(10):
         one, two = sorted(await nets.start(2), key=lambda network: network.peer_id)
         dials = one._dial("127.0.0.1", two.port, two.peer_id), two._dial("127.0.0.1", one.port, one.peer_id)
@@ -234,14 +232,14 @@ async def test_simultaneous_dials_leave_both_ends_with_the_same_stream(nets: Gro
         assert one.streams[two.peer_id].is_outbound != two.streams[one.peer_id].is_outbound
 
 
-async def test_node_does_not_connect_to_its_own_address(nets: Group) -> None:
+async def test_node_does_not_connect_to_its_own_address(nets):
     (one,) = await nets.mesh(1)
     one.set_peers([Peer("", (f"127.0.0.1:{one.port}",))])
     await eventually(lambda: one.counters()["dial_failures"] >= 2)
     assert one.counters()["connections_opened"] == 0
 
 
-async def test_one_peer_cannot_crowd_out_honest_providers_and_invalid_entries_are_skipped(nets: Group) -> None:
+async def test_one_peer_cannot_crowd_out_honest_providers_and_invalid_entries_are_skipped(nets):
     seeker, honest, liar, fool = await nets.mesh(4)
     lies = [b"no id 127.0.0.1:1", f"{honest.peer_id} nowhere".encode()]
     lies += [f"{nets.make().peer_id} 127.0.0.1:1".encode() for _ in range(100)]
@@ -255,7 +253,7 @@ async def test_one_peer_cannot_crowd_out_honest_providers_and_invalid_entries_ar
         await liar.request(honest.peer_id, lookup.PUT_VALUE, b"\xff", timeout=PATIENCE)
 
 
-async def test_lookups_forwarded_for_an_unknown_peer_are_limited(nets: Group) -> None:
+async def test_lookups_forwarded_for_an_unknown_peer_are_limited(nets):
     gate, member = await nets.mesh(2)
     stranger, waiting = nets.make(), []
 
@@ -276,7 +274,7 @@ async def test_lookups_forwarded_for_an_unknown_peer_are_limited(nets: Group) ->
     assert await asyncio.gather(*asking) == [[]] * 50
 
 
-async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets: Group, monkeypatch) -> None:
+async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets, monkeypatch):
     one, two = await nets.start(2)
     pieces = frame(Kind.TOPICS | 0x80, bytes(MAX_FRAGMENT_BYTES))
     monkeypatch.setattr(tls_stream.TlsStream, "send_names", lambda stream, *_: stream._transport.write(pieces))
@@ -285,7 +283,7 @@ async def test_oversized_frames_before_the_topic_list_abort_the_connection(nets:
     assert one.counters()["connections_aborted"] == 1
 
 
-async def test_false_neighbor_list_from_an_unknown_peer_does_not_suppress_relaying(nets: Group) -> None:
+async def test_false_neighbor_list_from_an_unknown_peer_does_not_suppress_relaying(nets):
     author, liar, between, far = (nets.make() for _ in range(4))
     got = []
     between.subscribe(TOPIC, lambda *_: None)
@@ -302,7 +300,7 @@ async def test_false_neighbor_list_from_an_unknown_peer_does_not_suppress_relayi
 
 
 @pytest.mark.parametrize(("host", "sent"), [("localhost", "localhost"), ("127.0.0.1", None)])
-async def test_dial_sends_the_host_name_as_sni(nets: Group, host: str, sent: str | None) -> None:
+async def test_dial_sends_the_host_name_as_sni(nets, host, sent):
     dialling, answering = await nets.start(2)
     server_names = []
     answering._context.sni_callback = lambda _connection, name, _context: server_names.append(name)

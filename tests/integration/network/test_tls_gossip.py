@@ -1,7 +1,5 @@
 """Gossip over TLS streams, and bridging between TLS streams and libp2p."""
 
-from __future__ import annotations
-
 import itertools
 import os
 import sys
@@ -38,9 +36,7 @@ async def members(nets: Group, count: int) -> list[TlsNetwork]:
 
 
 @on("tls", "both")
-async def test_direct_messages_between_members_are_unsigned_and_delivered_once(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_direct_messages_between_members_are_unsigned_and_delivered_once(nets, monkeypatch):
     networks = await members(nets, 4)
     got = [listen(network) for network in networks]
     # Subscriptions are announced over the stream, and messages published before that are not delivered.
@@ -62,9 +58,7 @@ def all_have(peers: list[tuple[str, list[tuple[str, bytes]]]], payload: bytes) -
 
 
 @on("tls", "both")
-async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(
-    nets: Group, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_mixed_tls_and_libp2p_nodes_each_receive_every_message_once(nets, monkeypatch):
     """With the kind "tls", only one node also speaks libp2p. It is the bridge to the libp2p-only node."""
     new = [nets.make(kind="both"), nets.make(), nets.make()]
     networks = [*new, nets.make(kind="libp2p")]
@@ -105,7 +99,7 @@ async def chain_of(nets: Group, count: int, *, guests: int) -> list[TlsNetwork]:
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
 @on("tls", "both")
-async def test_messages_are_relayed_once_along_a_chain_of_members(nets: Group, guests: int) -> None:
+async def test_messages_are_relayed_once_along_a_chain_of_members(nets, guests):
     networks = await chain_of(nets, 4, guests=guests)
     got = [listen(network) for network in networks]
     author, far = networks[0], got[-1]
@@ -118,7 +112,7 @@ async def test_messages_are_relayed_once_along_a_chain_of_members(nets: Group, g
 
 
 @on("tls", "both")
-async def test_messages_are_bridged_to_an_unconnected_libp2p_node(nets: Group) -> None:
+async def test_messages_are_bridged_to_an_unconnected_libp2p_node(nets):
     author, between, far = nets.make(), nets.make(kind="both"), nets.make(kind="libp2p")
     got = listen(far)
     listen(between)
@@ -132,7 +126,7 @@ async def test_messages_are_bridged_to_an_unconnected_libp2p_node(nets: Group) -
     assert author.connected() == (between.peer_id,)
 
 
-async def test_relayed_message_without_a_valid_author_signature_is_dropped(nets: Group) -> None:
+async def test_relayed_message_without_a_valid_author_signature_is_dropped(nets):
     one, two, three = await members(nets, 3)
     got = listen(two)
     forged = one.envelopes.seal(TOPIC, b"forged").replace(b"forged", b"change")
@@ -145,7 +139,7 @@ async def test_relayed_message_without_a_valid_author_signature_is_dropped(nets:
 
 @pytest.mark.parametrize("guests", [0, 1], ids=["a member", "a gateway that nobody lists"])
 @on("tls", "both")
-async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Group, guests: int) -> None:
+async def test_offline_member_does_not_cause_duplicates_for_the_others(nets, guests):
     networks = await nets.mesh(4)
     got, author = [listen(network) for network in networks], networks[0]
     for network in networks:
@@ -163,7 +157,7 @@ async def test_offline_member_does_not_cause_duplicates_for_the_others(nets: Gro
 
 
 @on("tls", "both")
-async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_toggling_libp2p_keeps_the_tls_streams_open(nets, monkeypatch):
     for module in (stream, tls):  # a network reads its setting at this interval
         monkeypatch.setattr(module, "CHECK_INTERVAL_SECONDS", 0.1)
     one, two, libp2p_only = nets.make(), nets.make(), nets.make(kind="libp2p")
@@ -182,9 +176,7 @@ async def test_toggling_libp2p_keeps_the_tls_streams_open(nets: Group, monkeypat
     assert one.streams[two.peer_id] is before
 
 
-async def test_missing_libp2p_package_is_logged_once_and_tls_keeps_working(
-    nets: Group, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_missing_libp2p_package_is_logged_once_and_tls_keeps_working(nets, monkeypatch, caplog):
     monkeypatch.setattr("agentworld_util.extras.find_spec", lambda _name: None)
     monkeypatch.setitem(sys.modules, "agentworld_node.network.libp2p", None)
     one, two = nets.make(kind="both"), nets.make(kind="tls")

@@ -1,7 +1,5 @@
 """TLS, tokens and the internal port of a node process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Alert delivery under SIGKILL at queue writes: no alert is lost, and few are sent twice."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import sys
@@ -12,7 +10,7 @@ import pytest
 
 from agentworld_node.alerts.queue import AlertQueue
 from tests.integration.node.alerting import ALERT_COUNT, CODES, REFUSED, WRITES
-from tests.unit.node.alerts.conftest import Receiver, receiver
+from tests.unit.node.alerts.conftest import receiver
 from tests.waiting import eventually
 
 pytestmark = pytest.mark.integration
@@ -23,9 +21,7 @@ __all__ = ["receiver"]
 
 
 @pytest.mark.long
-async def test_all_alerts_are_delivered_despite_kills_at_every_kind_of_write(
-    receiver: Receiver, tmp_path: Path
-) -> None:
+async def test_all_alerts_are_delivered_despite_kills_at_every_kind_of_write(receiver, tmp_path):
     queue, receiver.refused = tmp_path / "alerts.sqlite", (REFUSED,)
     process = await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "tests.integration.node.alerting", str(queue), receiver.url),

@@ -1,12 +1,9 @@
 """Node processes with ``peers: Members``: gateways, an external observer, a replaced internal key, and two parties."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import json
-from collections.abc import Callable, Sequence
-from pathlib import Path
+from collections.abc import Sequence
 
 import pytest
 
@@ -54,9 +51,7 @@ async def wait_until_refused(node: NodeProcess) -> None:
     await until(names_the_remedy, f"{node.name} reports that it is refused")
 
 
-async def test_a_closed_world_admits_its_gateway_and_a_listed_observer(
-    tmp_path: Path, shorten: Callable[..., None]
-) -> None:
+async def test_a_closed_world_admits_its_gateway_and_a_listed_observer(tmp_path, shorten):
     material = Material(tmp_path, validators=["v0"], others=["g0"], parameters=LEASELESS)
     material.write_settings({"network": {"libp2p": True}})
     _, actions = registrations(2)
@@ -111,7 +106,7 @@ def share_between_parties(material: Material) -> None:
     material.genesis_file.write_bytes(encode(material.genesis))
 
 
-async def test_a_gateway_serves_a_shared_world_through_its_own_validator(tmp_path: Path) -> None:
+async def test_a_gateway_serves_a_shared_world_through_its_own_validator(tmp_path):
     material = Material(tmp_path, validators=["ada-0", "bob-0"], others=["ada-gateway"], parameters=LEASELESS)
     share_between_parties(material)
     async with cluster(material) as world:

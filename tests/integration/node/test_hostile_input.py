@@ -1,7 +1,5 @@
 """A node survives malformed and dishonest input on its sockets, and explains why it cannot start."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -10,8 +8,6 @@ import re
 import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
-
-import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_vote
@@ -76,7 +72,7 @@ async def outsider(world: Cluster, name: str) -> AsyncIterator[TlsNetwork]:
         await network.stop()
 
 
-async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the_node(tmp_path: Path) -> None:
+async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the_node(tmp_path):
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         node = world["v0"]
@@ -127,7 +123,7 @@ async def test_malformed_input_on_every_socket_is_counted_and_does_not_crash_the
         assert "Traceback" not in node.log.read_text()
 
 
-async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tmp_path: Path) -> None:
+async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tmp_path):
     async with cluster(Material(tmp_path)) as world:
         await world.start("v0", "v1", "v2")
         await world.leader()
@@ -160,9 +156,7 @@ async def test_equivocation_evidence_reaches_every_node_and_survives_restarts(tm
         await until(lambda: told_by("v3"), "v3 has fetched the proof against itself")
 
 
-async def test_nodes_of_different_worlds_ban_each_other_and_report_why(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_nodes_of_different_worlds_ban_each_other_and_report_why(tmp_path, monkeypatch):
     for name in ("aurora", "borealis"):
         (tmp_path / name).mkdir()
     async with cluster(Material(tmp_path / "aurora", validators=("v0",))) as aurora:
@@ -198,7 +192,7 @@ class TestStartupErrors:
         assert len(lines) == 1, err
         return lines[0]
 
-    async def test_locked_directory_used_port_and_missing_votes_file_are_reported(self, tmp_path: Path) -> None:
+    async def test_locked_directory_used_port_and_missing_votes_file_are_reported(self, tmp_path):
         async with cluster(Material(tmp_path, validators=("v0",))) as world:
             material = world.material
             await world.start()

@@ -1,11 +1,8 @@
 """Real validators on loopback commit blocks near the size limit through compact proposals, despite a crash."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools
-from pathlib import Path
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_client.submit import Agent
@@ -48,7 +45,7 @@ async def sizes(client: GatewayClient, height: int) -> list[int]:
     return found
 
 
-async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and_restarted(tmp_path: Path) -> None:
+async def test_blocks_near_the_size_limit_commit_while_a_validator_is_killed_and_restarted(tmp_path):
     load = Load()
     async with cluster(Material(tmp_path, parameters=LARGE, lease=PATIENT_LEASE)) as world:
         await world.start()

@@ -1,11 +1,8 @@
 """The leader lease passes between node processes: on request under load, and on SIGTERM."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import signal
-from pathlib import Path
 
 import pytest
 
@@ -52,7 +49,7 @@ class Flow:
 
 
 @pytest.mark.parametrize("transfers", [3, pytest.param(10, marks=pytest.mark.long)])
-async def test_transfers_under_load_lose_no_action_and_sigterm_hands_over_too(tmp_path: Path, transfers: int) -> None:
+async def test_transfers_under_load_lose_no_action_and_sigterm_hands_over_too(tmp_path, transfers):
     async with cluster(Material(tmp_path, others=("g0",), lease=PATIENT_LEASE)) as world:
         await world.start()
         agents, actions = registrations(CLIENTS)
@@ -93,7 +90,7 @@ async def test_transfers_under_load_lose_no_action_and_sigterm_hands_over_too(tm
 
 
 @pytest.mark.long
-async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path: Path) -> None:
+async def test_transfer_to_a_frozen_target_fails_and_the_world_recovers(tmp_path):
     """A frozen target still looks connected for a while. The transfer is refused, or the lease expires unused."""
     lease = LeaseConfig(duration_ms=20_000, renew_deadline_ms=15_000, retry_period_ms=500)
     async with cluster(Material(tmp_path, others=("g0",), lease=lease)) as world:

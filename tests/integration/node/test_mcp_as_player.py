@@ -1,7 +1,5 @@
 """The MCP server with a token of the role Player, against a node process."""
 
-from __future__ import annotations
-
 import json
 import re
 import signal

@@ -1,7 +1,5 @@
 """The role Player on a node process: the player API, the Python client, and every way in which data could leak."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools

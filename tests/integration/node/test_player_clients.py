@@ -1,7 +1,5 @@
 """The Python client, the CLI and the MCP server with player tokens and changing keys, against a node process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses

@@ -1,7 +1,5 @@
 """Validator processes that are killed, stopped and restarted, or whose key or disk fails."""
 
-from __future__ import annotations
-
 import resource
 import time
 from pathlib import Path
@@ -40,7 +38,7 @@ async def check_history(world: Cluster, *names: str) -> None:
     assert all(len(seen) == 1 for seen in hashes.values())
 
 
-async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Path) -> None:
+async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path):
     async with cluster(Material(tmp_path, others=("g0",))) as world:
         # Forks share their hash seed. As on Kubernetes, each of these nodes is a new interpreter with its own.
         for number, node in enumerate(world.nodes.values(), 1):
@@ -68,7 +66,7 @@ async def test_killed_leader_is_replaced_and_rejoins_as_a_follower(tmp_path: Pat
         await check_history(world, *world.nodes)
 
 
-async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Path) -> None:
+async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path):
     async with cluster(Material(tmp_path, validators=("v0", "v1"))) as world:
         lonely = world["v0"]
         lonely.start()
@@ -92,7 +90,7 @@ async def test_mempool_survives_a_clean_stop_and_is_committed_once(tmp_path: Pat
         await check_history(world, "v0", "v1")
 
 
-async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation(tmp_path: Path) -> None:
+async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation(tmp_path):
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         agents, actions = registrations(2)
@@ -117,7 +115,7 @@ async def test_revoked_key_stops_voting_and_its_replacement_votes_after_rotation
         await until(lambda: world["v3"].metric("agentworld_votes_signed_total"), "v3 votes")
 
 
-async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(tmp_path: Path) -> None:
+async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(tmp_path):
     """A file size limit simulates the full disk."""
     async with cluster(Material(tmp_path)) as world:
         full = world["v3"]
@@ -144,7 +142,7 @@ async def test_node_with_a_full_disk_reports_it_and_resumes_when_space_is_freed(
         assert full.runs
 
 
-async def test_node_starts_from_an_imported_archive_and_catches_up_with_a_restarted_validator(tmp_path: Path) -> None:
+async def test_node_starts_from_an_imported_archive_and_catches_up_with_a_restarted_validator(tmp_path):
     async with cluster(Material(tmp_path, validators=("v0",), others=("g0",))) as world:
         await world.start("v0")
         agents, actions = registrations(8)

@@ -5,8 +5,6 @@ intact, contain every acknowledged block, and have the state root that a run wit
 ``CRASH_RUNS=200`` runs more seeds, and ``CRASH_SEED=7`` only that one.
 """
 
-from __future__ import annotations
-
 import os
 import random
 import signal
@@ -84,9 +82,7 @@ def restarted(folder: Path, history: History) -> int:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_restart_reaches_the_state_root_of_a_run_without_crashes(
-    tmp_path: Path, history: History, producer: Producer, seed: int
-) -> None:
+def test_every_restart_reaches_the_state_root_of_a_run_without_crashes(tmp_path, history, producer, seed):
     print(f"seed {seed}: CRASH_SEED={seed} runs it alone")
     rng = random.Random(seed)
     folder = tmp_path / "data"

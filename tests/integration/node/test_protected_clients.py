@@ -1,7 +1,5 @@
 """The Python client, the CLI and the kubectl plugin against a node process with TLS and tokens."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import json

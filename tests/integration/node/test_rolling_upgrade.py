@@ -1,7 +1,5 @@
 """Processes of the previous release and of the current code form one world, and are replaced one at a time."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import itertools
@@ -83,7 +81,7 @@ def find_code(node: NodeProcess) -> Path:
 
 
 @pytest.mark.parametrize("pause", [0.5, pytest.param(0.0, marks=pytest.mark.long)], ids=["paced", "saturated"])
-async def test_rolling_upgrade_does_not_stop_the_world_and_loses_no_action(tmp_path: Path, pause: float) -> None:
+async def test_rolling_upgrade_does_not_stop_the_world_and_loses_no_action(tmp_path, pause):
     release = tmp_path / "release"
     extract_release(PREVIOUS_RELEASE, release, "node")
     parameters = dataclasses.replace(

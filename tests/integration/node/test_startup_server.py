@@ -1,7 +1,5 @@
 """The server of a starting node fails the liveness probe only when the start has stalled."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import gc
@@ -38,7 +36,7 @@ def create_sparse_file(path: Path, size: int) -> None:
         file.truncate(size)
 
 
-async def test_stalled_startup_fails_the_liveness_probe(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_startup_fails_the_liveness_probe(tmp_path, monkeypatch):
     config, progress = Material(tmp_path).config("v0", http_port=free_port()), StartupProgress()
     progress.report("migrating", 1, 4)
 
@@ -61,7 +59,7 @@ async def test_stalled_startup_fails_the_liveness_probe(tmp_path: Path, monkeypa
     assert await livez() is None
 
 
-async def test_port_in_use_does_not_abort_startup(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+async def test_port_in_use_does_not_abort_startup(tmp_path, caplog):
     with socket.create_server(("127.0.0.1", 0)) as other:
         config = Material(tmp_path).config("v0", http_port=other.getsockname()[1])
         with StartupServer(config, StartupProgress()):
@@ -69,7 +67,7 @@ async def test_port_in_use_does_not_abort_startup(tmp_path: Path, caplog: pytest
 
 
 @pytest.mark.parametrize("attempt", range(8))
-def test_no_connection_is_left_hanging_when_the_server_stops(tmp_path: Path, attempt: int) -> None:
+def test_no_connection_is_left_hanging_when_the_server_stops(tmp_path, attempt):
     """A connection that is accepted during the shutdown is answered or closed. Each attempt may hit that moment."""
     config = Material(tmp_path).config("v0", http_port=free_port())
     connections: list[socket.socket] = []
@@ -97,9 +95,7 @@ def test_no_connection_is_left_hanging_when_the_server_stops(tmp_path: Path, att
                 assert connection.recv(1) == b""
 
 
-def test_no_tls_handshake_succeeds_after_the_server_has_closed_its_connections(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_no_tls_handshake_succeeds_after_the_server_has_closed_its_connections(tmp_path, monkeypatch):
     """Nothing would answer or close such a connection, and a request of the share proxy would hang on it."""
     (tmp_path / "access.json").write_text(AccessPolicy(internal_key=INTERNAL_KEY.secret).to_json())
     access = AccessFile(tmp_path / "access.json", internal_port=free_port(), identity=identity("v0"))

@@ -1,11 +1,8 @@
 """Validators reach consensus over mixed transports (TLS and libp2p) and in a partially connected network."""
 
-from __future__ import annotations
-
 import itertools
 import json
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -36,7 +33,7 @@ async def all_have(world: Cluster, metric: str, value: float) -> bool:
 
 
 @pytest.mark.long
-async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_restarts(tmp_path: Path) -> None:
+async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_restarts(tmp_path):
     material = Material(tmp_path)
     async with cluster(material) as world:
         material.write_settings({"network": {"libp2p": True}})
@@ -69,7 +66,7 @@ async def test_consensus_works_with_a_libp2p_only_node_and_tls_resumes_after_res
         await world.same_head()
 
 
-async def test_validators_connected_in_a_ring_reach_consensus(tmp_path: Path) -> None:
+async def test_validators_connected_in_a_ring_reach_consensus(tmp_path):
     material = Material(tmp_path)
     async with cluster(material) as world:
         rows = {row["node_id"]: row for row in json.loads(material.peers_file.read_text())}
@@ -87,7 +84,7 @@ async def test_validators_connected_in_a_ring_reach_consensus(tmp_path: Path) ->
         assert [await node.metric("agentworld_peers_connected") for node in world.nodes.values()] == [2] * 4
 
 
-async def test_actions_of_an_agent_execute_in_signing_order(tmp_path: Path) -> None:
+async def test_actions_of_an_agent_execute_in_signing_order(tmp_path):
     async with cluster(Material(tmp_path)) as world:
         await world.start()
         (agent,), actions = registrations(1)

@@ -1,7 +1,5 @@
 """If the leader keeps its lease but proposes nothing, the other validators propose in turn until a new term."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 from pathlib import Path
@@ -30,7 +28,7 @@ async def keep_renewing(store: FileLeaseStore) -> None:
 
 
 @pytest.mark.long
-async def test_world_keeps_committing_when_the_leader_holds_its_lease_but_is_unresponsive(tmp_path: Path) -> None:
+async def test_world_keeps_committing_when_the_leader_holds_its_lease_but_is_unresponsive(tmp_path):
     material = Material(tmp_path, lease=PATIENT_LEASE)
     async with cluster(material) as world:
         await world.start()

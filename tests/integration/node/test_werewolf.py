@@ -1,7 +1,5 @@
 """Werewolf on real processes: a player can neither learn a secret nor hold up the others."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

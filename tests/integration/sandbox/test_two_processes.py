@@ -1,7 +1,5 @@
 """Module calls have the same results and fuel costs in independent processes, as they must on different nodes."""
 
-from __future__ import annotations
-
 import json
 import os
 import sys
@@ -86,7 +84,7 @@ def run_script(script: str, *arguments: object, **variables: str) -> str:
 
 
 @pytest.mark.parametrize("count", [30, pytest.param(500, marks=pytest.mark.long)])
-def test_outcomes_and_fuel_are_the_same_in_every_process(count: int, tmp_path: Path) -> None:
+def test_outcomes_and_fuel_are_the_same_in_every_process(count, tmp_path):
     """Compare handwritten modules and ``count`` random rules, including rules that fail, recurse or loop forever.
 
     The third process simulates a restart: it reuses the machine code and the modules that the first one has stored.
@@ -104,7 +102,7 @@ def test_outcomes_and_fuel_are_the_same_in_every_process(count: int, tmp_path: P
     assert "out_of_fuel" in str(plain["random rules"])
 
 
-def test_insufficient_address_space_raises_a_fault_instead_of_aborting() -> None:
+def test_insufficient_address_space_raises_a_fault_instead_of_aborting():
     script = """
 import resource
 from agentworld_core.world.modules.sandbox import SandboxFault

@@ -3,8 +3,6 @@
 ``STORE_KILLS=50`` runs more seeds.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 import shutil
@@ -56,7 +54,7 @@ def run(folder: Path, *words: str, operation: int = 0) -> tuple[int, dict[str, i
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_killed_node_keeps_its_acknowledged_votes_and_blocks(chain: Chain, tmp_path: Path, seed: int) -> None:
+def test_killed_node_keeps_its_acknowledged_votes_and_blocks(chain, tmp_path, seed):
     for life in range(2):
         ended, promised = run(tmp_path / "data", "node", operation=random.Random(f"{seed} {life}").randrange(8, 30))
         assert ended == -signal.SIGKILL or life, "the second one may have little left to do"
@@ -69,7 +67,7 @@ def test_killed_node_keeps_its_acknowledged_votes_and_blocks(chain: Chain, tmp_p
 
 @pytest.mark.parametrize("command", ["gc", "repair"])
 @pytest.mark.parametrize("seed", SEEDS)
-def test_killed_gc_or_repair_loses_no_data(made: Path, chain: Chain, tmp_path: Path, command: str, seed: int) -> None:
+def test_killed_gc_or_repair_loses_no_data(made, chain, tmp_path, command, seed):
     rng = random.Random(f"{command} {seed}")
     folder, other, whole = (Path(shutil.copytree(made, tmp_path / name)) for name in ("data", "other", "whole"))
     collect(whole)

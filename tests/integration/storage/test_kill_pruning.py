@@ -1,11 +1,8 @@
 """A node that gets SIGKILL at any step of pruning still has every block, on its disk or in the bucket."""
 
-from __future__ import annotations
-
 import asyncio
 import signal
 import sys
-from pathlib import Path
 
 import pytest
 
@@ -27,9 +24,7 @@ OPERATIONS = [3, 4, 5, 1, 2, *range(6, 15)]
 
 @pytest.mark.parametrize("operation", few_of(OPERATIONS, 1, 3))
 @pytest.mark.parametrize("layout", ["segments", pytest.param("objects", marks=pytest.mark.long)])
-async def test_node_killed_while_pruning_loses_no_block(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, operation: int, layout: str
-) -> None:
+async def test_node_killed_while_pruning_loses_no_block(tmp_path, monkeypatch, operation, layout):
     chain, data = long_chain(), tmp_path / "data"
     write_key(tmp_path)
     await fill(data, chain, retain=2)

@@ -170,18 +170,18 @@ async def interrupt_and_restore(folder: Path, outage: Outage, *, is_killed: bool
     return True
 
 
-async def test_uploader_killed_in_the_middle_of_a_segment_has_not_reported_it(tmp_path: Path) -> None:
+async def test_uploader_killed_in_the_middle_of_a_segment_has_not_reported_it(tmp_path):
     assert await interrupt_and_restore(tmp_path, Outage(fate=CUT, target="/segments/", step=1), is_killed=True)
 
 
-async def test_confirmation_that_arrives_after_newer_ones_hides_no_block(tmp_path: Path) -> None:
+async def test_confirmation_that_arrives_after_newer_ones_hides_no_block(tmp_path):
     assert await interrupt_and_restore(tmp_path, Outage(fate=LATE, target=".first", step=1), is_killed=False)
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("is_killed", [True, False], ids=["killed", "surviving"])
 @pytest.mark.parametrize("fate", FATES)
-async def test_restore_reaches_the_reported_height_after_any_step(tmp_path: Path, fate: str, is_killed: bool) -> None:
+async def test_restore_reaches_the_reported_height_after_any_step(tmp_path, fate, is_killed):
     for step in itertools.count():
         if not await interrupt_and_restore(tmp_path / str(step), Outage(fate=fate, step=step), is_killed=is_killed):
             break

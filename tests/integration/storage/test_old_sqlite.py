@@ -1,7 +1,5 @@
 """All SQL runs on the oldest supported SQLite, that of RHEL 9. The tests of the stores run again with that library."""
 
-from __future__ import annotations
-
 import os
 import re
 import sqlite3
@@ -53,7 +51,7 @@ def python(environment: dict[str, str], *arguments: str) -> str:
     return done.stdout
 
 
-def test_the_stores_work_with_the_oldest_supported_sqlite(environment: dict[str, str], tmp_path: Path) -> None:
+def test_the_stores_work_with_the_oldest_supported_sqlite(environment, tmp_path):
     version = python(environment, "-c", "import sqlite3; print(sqlite3.sqlite_version_info[:2])")
     assert version.strip() == str(MIN_SQLITE)
     paths = [f"tests/unit/{name}" for name in STORE_TESTS]

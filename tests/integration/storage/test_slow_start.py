@@ -1,7 +1,5 @@
 """A node process that rebuilds its world file answers the probes, and resumes after SIGKILL."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 import sys
@@ -49,7 +47,7 @@ async def percent_when_killed(node: NodeProcess) -> int:
     return int(progress[1])
 
 
-async def test_rebuild_answers_probes_and_resumes_after_a_kill(tmp_path: Path) -> None:
+async def test_rebuild_answers_probes_and_resumes_after_a_kill(tmp_path):
     material = Material(tmp_path, validators=("v0",))
     async with cluster(material) as world:
         node = world["v0"]

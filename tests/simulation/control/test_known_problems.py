@@ -1,7 +1,5 @@
 """A known problem stays in the status while no node can be asked about it, and leaves once a node has checked it."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 
@@ -36,7 +34,7 @@ async def silence(user: User, cause: str, *, is_on: bool) -> None:
 
 @pytest.mark.parametrize("cause", ["hibernated", "paused", "suspend", "away"])
 @pytest.mark.parametrize("delays", [Delays(0, 0, 0, 0, 0), None], ids=["cluster", "machine"])
-def test_problems_outlast_their_nodes_and_a_restart(cause: str, delays: Delays | None) -> None:
+def test_problems_outlast_their_nodes_and_a_restart(cause, delays):
     async def script(user: User) -> None:
         if delays is None:
             user.edit(WORLD, {"storage": {"objectStore": {**STORE, "secretRef": None}}})

@@ -1,17 +1,14 @@
 """The chart's defaults and the World's key schedule hold while validators come and go."""
 
-from __future__ import annotations
-
 from agentworld_core.membership.directory import is_quorum
 from tests.simulation.control.defaults import DEFAULTS
 from tests.simulation.control.test_sequences import check, on_both, scale
 from tests.simulation.control.user import WORLD, User
-from tests.unit.operator.slow_nodes import Delays
 
 _DAY_MS = 86_400_000
 
 
-def test_retained_volume_of_a_replica_follows_the_defaults() -> None:
+def test_retained_volume_of_a_replica_follows_the_defaults():
     async def script(user: User) -> None:
         scale(user, 4)
         await user.plane.settle()
@@ -23,7 +20,7 @@ def test_retained_volume_of_a_replica_follows_the_defaults() -> None:
 
 
 @on_both
-def test_schedule_rotates_a_later_validator_and_never_a_quorum(delays: Delays | None) -> None:
+def test_schedule_rotates_a_later_validator_and_never_a_quorum(delays):
     async def script(user: User) -> None:
         user.edit(WORLD, {"validators": {"keyRotation": {"interval": "720h"}}})
         await user.plane.settle()

@@ -1,7 +1,5 @@
 """Sequences of edits that have broken a world. They run under all oracles, because random seeds reach some rarely."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -61,7 +59,7 @@ def texts(user: User) -> str:
 
 
 @on_both
-def test_scale_up_that_is_taken_back_while_its_directory_is_pending(delays: Delays | None) -> None:
+def test_scale_up_that_is_taken_back_while_its_directory_is_pending(delays):
     async def script(user: User) -> None:
         scale(user, 7)
         await until_pending(user)
@@ -71,7 +69,7 @@ def test_scale_up_that_is_taken_back_while_its_directory_is_pending(delays: Dela
 
 
 @on_both
-def test_outdated_draft_is_not_offered_for_signing(delays: Delays | None) -> None:
+def test_outdated_draft_is_not_offered_for_signing(delays):
     async def script(user: User) -> None:
         await go_offline(user)
         for replicas, is_outdated in ((7, False), (4, True), (7, False), (4, True)):
@@ -83,7 +81,7 @@ def test_outdated_draft_is_not_offered_for_signing(delays: Delays | None) -> Non
 
 
 @on_both
-def test_replicas_that_never_joined_leave_no_data(delays: Delays | None) -> None:
+def test_replicas_that_never_joined_leave_no_data(delays):
     async def script(user: User) -> None:
         user.plane.set_away([f"aurora-{number}" for number in range(4, 9)])
         scale(user, 9)
@@ -104,7 +102,7 @@ def test_replicas_that_never_joined_leave_no_data(delays: Delays | None) -> None
 
 @on_both
 @pytest.mark.parametrize("is_pending", [False, True])
-def test_revocation_beside_a_scale_down_keeps_the_quorum(delays: Delays | None, is_pending: bool) -> None:
+def test_revocation_beside_a_scale_down_keeps_the_quorum(delays, is_pending):
     async def script(user: User) -> None:
         scale(user, 3)
         if is_pending:
@@ -115,7 +113,7 @@ def test_revocation_beside_a_scale_down_keeps_the_quorum(delays: Delays | None, 
 
 
 @on_both
-def test_governance_key_that_only_the_pending_directory_trusts_is_not_revoked(delays: Delays | None) -> None:
+def test_governance_key_that_only_the_pending_directory_trusts_is_not_revoked(delays):
     async def script(user: User) -> None:
         user.edit(("MembershipKey", "aurora-governance"), {"generation": 2})
         await until_pending(user)
@@ -127,7 +125,7 @@ def test_governance_key_that_only_the_pending_directory_trusts_is_not_revoked(de
 
 
 @on_both
-def test_default_governance_key_signs_its_replacement_and_does_not_return(delays: Delays | None) -> None:
+def test_default_governance_key_signs_its_replacement_and_does_not_return(delays):
     async def script(user: User) -> None:
         first = user.plane.chain[-1].governance
         key = {("MembershipKey", "ops"): {"world": NAME, "purpose": "Governance"}}
@@ -141,7 +139,7 @@ def test_default_governance_key_signs_its_replacement_and_does_not_return(delays
     check(script, 1, delays)
 
 
-def test_revocation_survives_the_pruning_of_its_membership_key_before_it_is_signed() -> None:
+def test_revocation_survives_the_pruning_of_its_membership_key_before_it_is_signed():
     async def script(user: User) -> None:
         own = ("MembershipKey", "aurora-0-own")
         user.commit({own: {"world": NAME, "validator": "aurora-0"}})
@@ -160,7 +158,7 @@ def test_revocation_survives_the_pruning_of_its_membership_key_before_it_is_sign
 
 
 @pytest.mark.parametrize("loss", ["delete", "recover-deleted", "restore"])
-def test_patches_survive(loss: str) -> None:
+def test_patches_survive(loss):
     async def script(user: User) -> None:
         await run_step(user, ("back-up", 0))
         identity = replace_identity(user)
@@ -181,7 +179,7 @@ def test_patches_survive(loss: str) -> None:
 
 
 @pytest.mark.parametrize("write", range(1, 5))
-def test_patches_survive_a_kill_while_their_validator_is_generated_again(write: int) -> None:
+def test_patches_survive_a_kill_while_their_validator_is_generated_again(write):
     async def script(user: User) -> None:
         user.edit(VALIDATOR, {"weight": 2})
         await user.plane.settle()
@@ -193,7 +191,7 @@ def test_patches_survive_a_kill_while_their_validator_is_generated_again(write: 
     check(script, 1)
 
 
-def test_removing_the_reference_to_a_new_identity_does_not_bring_the_leaked_one_back() -> None:
+def test_removing_the_reference_to_a_new_identity_does_not_bring_the_leaked_one_back():
     async def script(user: User) -> None:
         replace_identity(user)
         await user.plane.settle()
@@ -204,7 +202,7 @@ def test_removing_the_reference_to_a_new_identity_does_not_bring_the_leaked_one_
     check(script)
 
 
-def test_identity_that_the_quorum_cannot_accept_can_be_taken_back() -> None:
+def test_identity_that_the_quorum_cannot_accept_can_be_taken_back():
     async def script(user: User) -> None:
         replace_identity(user)
         await user.plane.settle()
@@ -215,7 +213,7 @@ def test_identity_that_the_quorum_cannot_accept_can_be_taken_back() -> None:
     check(script, 3)
 
 
-def test_revocation_does_not_count_on_a_validator_whose_identity_is_not_accepted_yet() -> None:
+def test_revocation_does_not_count_on_a_validator_whose_identity_is_not_accepted_yet():
     async def script(user: User) -> None:
         replace_identity(user)
         user.plane.delete_pod("aurora-0")
@@ -227,7 +225,7 @@ def test_revocation_does_not_count_on_a_validator_whose_identity_is_not_accepted
     check(script)
 
 
-def test_validator_that_was_suspended_during_a_revocation_must_confirm_it() -> None:
+def test_validator_that_was_suspended_during_a_revocation_must_confirm_it():
     async def script(user: User) -> None:
         user.edit(VALIDATOR, {"suspend": True})
         await user.plane.settle()
@@ -241,7 +239,7 @@ def test_validator_that_was_suspended_during_a_revocation_must_confirm_it() -> N
     check(script, 7)
 
 
-def test_supervisor_keeps_confirmations_across_a_restart() -> None:
+def test_supervisor_keeps_confirmations_across_a_restart():
     async def script(user: User) -> None:
         revoke(user, "aurora-1")
         await user.plane.settle()
@@ -254,7 +252,7 @@ def test_supervisor_keeps_confirmations_across_a_restart() -> None:
 
 
 @pytest.mark.parametrize("stop", ["paused", "hibernated", None])
-def test_status_forgets_the_former_bucket(stop: str | None) -> None:
+def test_status_forgets_the_former_bucket(stop):
     async def script(user: User) -> None:
         await run_step(user, ("back-up", 0))
         user.plane.nodes.commit(5)
@@ -269,7 +267,7 @@ def test_status_forgets_the_former_bucket(stop: str | None) -> None:
     check(script, 1)
 
 
-def test_drained_validator_finishes() -> None:
+def test_drained_validator_finishes():
     async def script(user: User) -> None:
         user.edit(VALIDATOR, {"drain": True})
         await user.plane.settle()
@@ -278,7 +276,7 @@ def test_drained_validator_finishes() -> None:
     check(script)
 
 
-def test_restore_names_the_patches_that_offline_governance_has_not_signed() -> None:
+def test_restore_names_the_patches_that_offline_governance_has_not_signed():
     async def script(user: User) -> None:
         await go_offline(user)
         await run_step(user, ("back-up", 0))
@@ -290,7 +288,7 @@ def test_restore_names_the_patches_that_offline_governance_has_not_signed() -> N
     check(script, 1)
 
 
-def test_supplied_identity_that_was_replaced_is_refused() -> None:
+def test_supplied_identity_that_was_replaced_is_refused():
     async def script(user: User) -> None:
         replace_identity(user)
         await user.plane.settle()
@@ -305,7 +303,7 @@ def test_supplied_identity_that_was_replaced_is_refused() -> None:
     check(script)
 
 
-def test_draft_with_roles_that_were_taken_back_is_outdated() -> None:
+def test_draft_with_roles_that_were_taken_back_is_outdated():
     async def script(user: User) -> None:
         await go_offline(user)
         user.edit(VALIDATOR, {"roles": ["validator", "storage", "gateway"]})
@@ -317,7 +315,7 @@ def test_draft_with_roles_that_were_taken_back_is_outdated() -> None:
     check(script)
 
 
-def test_paused_world_reports_an_outdated_draft_after_a_restart() -> None:
+def test_paused_world_reports_an_outdated_draft_after_a_restart():
     async def script(user: User) -> None:
         await go_offline(user)
         scale(user, 5)
@@ -330,7 +328,7 @@ def test_paused_world_reports_an_outdated_draft_after_a_restart() -> None:
     check(script)
 
 
-def test_world_without_valid_manifests_does_not_vouch_for_a_new_bucket() -> None:
+def test_world_without_valid_manifests_does_not_vouch_for_a_new_bucket():
     async def script(user: User) -> None:
         await run_step(user, ("back-up", 0))
         user.plane.nodes.commit(5)
@@ -349,7 +347,7 @@ def test_world_without_valid_manifests_does_not_vouch_for_a_new_bucket() -> None
     check(script, 1)
 
 
-def test_world_is_adopted_after_all_its_first_keys_were_replaced() -> None:
+def test_world_is_adopted_after_all_its_first_keys_were_replaced():
     async def script(user: User) -> None:
         user.edit(KEY, {"generation": 2})
         await user.plane.settle()
@@ -367,7 +365,7 @@ def test_world_is_adopted_after_all_its_first_keys_were_replaced() -> None:
     check(script, 1)
 
 
-def test_pruned_manifest_of_a_generated_validator_is_taken_back() -> None:
+def test_pruned_manifest_of_a_generated_validator_is_taken_back():
     async def script(user: User) -> None:
         user.commit({VALIDATOR: {"world": NAME, "suspend": True}})
         await user.plane.settle()

@@ -105,9 +105,7 @@ def measure_resync(monkeypatch: pytest.MonkeyPatch, **behaviours: Behaviour) -> 
     return DiskLossWorld.took
 
 
-def test_stalling_slow_and_lying_peers_delay_a_resync_by_less_than_a_request_timeout(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_stalling_slow_and_lying_peers_delay_a_resync_by_less_than_a_request_timeout(monkeypatch):
     clean = measure_resync(monkeypatch)
     among_bad_ones = measure_resync(monkeypatch, v0=stalls, v1=responds_slowly, v2=lies)
     assert clean.keys() == among_bad_ones.keys() == {"blocks", "blobs"}

@@ -6,8 +6,6 @@ import asyncio
 from collections.abc import Sequence
 from typing import ClassVar
 
-import pytest
-
 from tests.simulation.nodes import runner
 from tests.simulation.nodes.clients import Client
 from tests.simulation.nodes.machine import Machine
@@ -59,7 +57,7 @@ async def is_stored_elsewhere(_first: int, _last: int) -> bool:
     return True
 
 
-def test_gateway_resyncs_from_a_snapshot_despite_power_cuts(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gateway_resyncs_from_a_snapshot_despite_power_cuts(monkeypatch):
     monkeypatch.setattr(runner, "World", PruningWorld)
     monkeypatch.setattr(PruningWorld, "cuts", (1000, 1, 2, 4, 7), raising=False)
     monkeypatch.setattr(PruningWorld, "crashes", 0, raising=False)

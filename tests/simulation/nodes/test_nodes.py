@@ -1,7 +1,5 @@
 """Whole nodes under random faults: safety holds, the nodes converge afterwards, and nothing acknowledged is lost."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 
@@ -9,7 +7,7 @@ import pytest
 
 from tests.effort import few_of
 from tests.simulation.hash_seeds import outputs_by_hash_seed
-from tests.simulation.nodes.bugs import BUGS, PIPELINE_BUGS, SIMULATOR, Bug
+from tests.simulation.nodes.bugs import BUGS, PIPELINE_BUGS, SIMULATOR
 from tests.simulation.nodes.pipeline_world import PipelineWorld
 from tests.simulation.nodes.runner import run_seed
 
@@ -54,18 +52,18 @@ def check_seed(seed: int) -> None:
 
 
 @pytest.mark.quick
-def test_nodes_are_safe_under_faults_and_recover_afterwards(sim_seed: int) -> None:
+def test_nodes_are_safe_under_faults_and_recover_afterwards(sim_seed):
     check_seed(sim_seed)
 
 
 @pytest.mark.long
-def test_new_worlds_of_nodes_violate_no_oracle(new_seed: int) -> None:
+def test_new_worlds_of_nodes_violate_no_oracle(new_seed):
     for seed in range(new_seed, new_seed + 12):
         check_seed(seed)
 
 
 @pytest.mark.long
-def test_seven_validators_tolerate_two_byzantine_ones() -> None:
+def test_seven_validators_tolerate_two_byzantine_ones():
     wishes = {"revoke": 1.0, "rotate": 1.0}
     missing = {"evidence", "false checkpoint", "false evidence", "false set", "revoked"}
     for seed in range(2, 12):
@@ -78,13 +76,13 @@ def test_seven_validators_tolerate_two_byzantine_ones() -> None:
 
 
 @pytest.mark.long
-def test_a_gateway_finds_a_receipt_whose_block_is_backfilled_during_the_lookup() -> None:
+def test_a_gateway_finds_a_receipt_whose_block_is_backfilled_during_the_lookup():
     run = run_seed(0, PIPELINE_BUGS[0].where)
     assert run.violation is None, "\n".join([str(run.violation), *run.lines])
 
 
 @pytest.mark.long
-def test_every_fault_and_rare_state_is_reached() -> None:
+def test_every_fault_and_rare_state_is_reached():
     reached: Counter[str] = Counter()
     for seed in range(1000, 1100):
         reached += run_seed(seed).reached
@@ -94,7 +92,7 @@ def test_every_fault_and_rare_state_is_reached() -> None:
 
 
 @pytest.mark.parametrize("seed", few_of((5, 3, 8), some=1))
-def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
+def test_runs_do_not_depend_on_the_python_hash_seed(seed):
     code = f"from tests.simulation.nodes.runner import run_seed; print(run_seed({seed}).digest)"
     digests = outputs_by_hash_seed(code)
     assert len(digests) == 1
@@ -102,6 +100,6 @@ def test_runs_do_not_depend_on_the_python_hash_seed(seed: int) -> None:
 
 
 @pytest.mark.parametrize("bug", few_of(BUGS, 1, 1), ids=lambda bug: bug.slug)
-def test_planted_bug_is_detected(bug: Bug) -> None:
+def test_planted_bug_is_detected(bug):
     seeds, last = SIMULATOR.search(bug)
     assert seeds, f"{SIMULATOR.budget} seeds do not find a node that {bug.name}; last: {last.violation}"

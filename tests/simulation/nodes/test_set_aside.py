@@ -1,7 +1,5 @@
 """An action is dropped only by a quorum, together with its successors, and stays dropped until it is sent again."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

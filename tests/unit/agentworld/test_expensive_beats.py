@@ -1,7 +1,5 @@
 """An in-process world handles a beat that runs out of fuel in the same way as a validator."""
 
-from pathlib import Path
-
 import pytest
 
 from agentworld.world import RuleFailedWarning, World
@@ -26,7 +24,7 @@ def greet(state, action):
 """
 
 
-def test_a_correct_action_is_not_refused_because_the_beat_used_up_the_fuel(tmp_path: Path) -> None:
+def test_a_correct_action_is_not_refused_because_the_beat_used_up_the_fuel(tmp_path):
     for name, source in (("clock", CLOCK), ("town", TOWN)):
         (tmp_path / f"{name}.py").write_text(source)
     world = World([tmp_path / "clock.py", tmp_path / "town.py"], fuel_limit=10_000_000, strict=False)

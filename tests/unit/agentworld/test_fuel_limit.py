@@ -1,7 +1,5 @@
 """An in-process world has high limits, and names the line and the remedy when a rule exceeds one."""
 
-from pathlib import Path
-
 import pytest
 from typer.testing import CliRunner
 
@@ -59,7 +57,7 @@ ON_NODES = 10_000_000
 crowd = create_script_fixture("crowd.py", CROWD)
 
 
-def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd: Path, tmp_path: Path) -> None:
+def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd, tmp_path):
     signed, fast = World(crowd, strict=True), World(crowd, strict=True, fast=True)
     for world in (signed, fast):
         world.step(ms=1_000)
@@ -70,19 +68,19 @@ def test_one_rule_steps_ten_thousand_rows_and_emits_an_event_for_each(crowd: Pat
     assert result.exit_code == 0, result.output
 
 
-def test_another_module_receives_all_of_these_events(crowd: Path, tmp_path: Path) -> None:
+def test_another_module_receives_all_of_these_events(crowd, tmp_path):
     (tmp_path / "census.py").write_text(CENSUS)
     world = World([crowd, tmp_path / "census.py"], strict=True, fast=True)
     world.step(ms=1_000)
     assert world.module_state("census") == {"heard": 10_000}
 
 
-def test_an_endless_loop_ends_with_its_line(crowd: Path) -> None:
+def test_an_endless_loop_ends_with_its_line(crowd):
     with pytest.raises(RuleFailed, match=r'(?s)endless loop.*stopped at: File "crowd.py", line 22, in spin'):
         World(crowd, strict=True).agent("ada").act("crowd.spin")
 
 
-def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd: Path, tmp_path: Path) -> None:
+def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd, tmp_path):
     World(crowd, fuel_limit=ON_NODES).export(tmp_path / "run.tar")
     copy = World.from_source(tmp_path / "run.tar", strict=True)
     for limit in ("rows", "events", "output"):
@@ -92,12 +90,12 @@ def test_a_copy_keeps_the_limits_of_its_source_and_names_the_setting(crowd: Path
 
 
 @pytest.mark.parametrize(("limit", "remedy"), [("state", "keep large data in rows"), ("row", "split it")])
-def test_a_limit_that_no_setting_raises_names_its_remedy(crowd: Path, limit: str, remedy: str) -> None:
+def test_a_limit_that_no_setting_raises_names_its_remedy(crowd, limit, remedy):
     with pytest.raises(RuleFailed, match=remedy):
         World(crowd, strict=True, fast=True).agent("ada").act("crowd.exceed", limit=limit)
 
 
-def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit(crowd: Path) -> None:
+def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit(crowd):
     world = World(crowd, strict=True, fuel_limit=ON_NODES)
     with pytest.raises(RuleFailed, match=r'(?s)raise fuel_limit.*stopped at: File "crowd.py", line 8, in count'):
         world.agent("ada").act("crowd.count", up_to=200_000)
@@ -107,7 +105,7 @@ def test_a_failure_names_the_line_and_the_setting_and_a_fork_can_raise_the_limit
         assert fork.agent("ada").act("crowd.count", up_to=200_000).results == {"crowd": 200_000}
 
 
-def test_a_lenient_world_names_the_line_at_a_beat_and_the_setting_in_a_refusal(crowd: Path) -> None:
+def test_a_lenient_world_names_the_line_at_a_beat_and_the_setting_in_a_refusal(crowd):
     world = World(crowd, fuel_limit=ON_NODES, strict=False)
     with pytest.warns(RuleFailedWarning, match=r'(?s)at a beat.*stopped at: File "crowd.py", line 1[3-6], in live'):
         world.step(ms=1_000)
@@ -115,7 +113,7 @@ def test_a_lenient_world_names_the_line_at_a_beat_and_the_setting_in_a_refusal(c
         world.agent("ada").act("crowd.spin")
 
 
-def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd: Path, tmp_path: Path) -> None:
+def test_export_explains_that_a_native_run_has_exceeded_the_fuel(crowd, tmp_path):
     world = World(crowd, native=True, strict=True, fuel_limit=ON_NODES)
     world.agent("ada").act("crowd.count", up_to=200_000)
     with pytest.raises(VerificationFailed, match=r"(?s)height 2.*CPython.*crowd.count.*fuel_limit above 10_000_000"):

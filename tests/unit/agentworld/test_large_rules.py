@@ -1,7 +1,5 @@
 """Rules that nodes accept also work in an in-process world, however many and large they are."""
 
-from pathlib import Path
-
 import pytest
 from typer.testing import CliRunner
 
@@ -24,7 +22,7 @@ def test_a_world_takes_ten_scripts(save_script, mode):
     assert world.verify().actions == 2
 
 
-def test_a_module_of_3_mib_works_in_archives_forks_and_the_debugger(tmp_path: Path) -> None:
+def test_a_module_of_3_mib_works_in_archives_forks_and_the_debugger(tmp_path):
     script, archive = tmp_path / "long.py", tmp_path / "run.tar"
     script.write_text(create_script("long", size=1_400_000, more=MANY_KINDS))
     world = World(script, strict=True)

@@ -1,6 +1,5 @@
 """With default settings, the kernel verifies the large runs of the fast mode."""
 
-from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -59,7 +58,7 @@ def low_default(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("create", "count"), [(large_models.create_opinions, 1_500), (large_models.create_census, 70_000)]
 )
-def test_a_run_beyond_the_bounds_of_nodes_verifies(tmp_path: Path, create: Callable[[int], Model], count: int) -> None:
+def test_a_run_beyond_the_bounds_of_nodes_verifies(tmp_path, create, count):
     run(tmp_path, create(count), fast=True).verify()
 
 
@@ -74,13 +73,13 @@ def test_a_run_beyond_the_bounds_of_nodes_verifies(tmp_path: Path, create: Calla
         (large_models.create_births, 12_000),
     ],
 )
-def test_the_archive_of_a_large_run_replays(tmp_path: Path, create: Callable[[int], Model], count: int) -> None:
+def test_the_archive_of_a_large_run_replays(tmp_path, create, count):
     run(tmp_path, create(count), fast=True).export(tmp_path / "run.tar")
     check_archive(tmp_path / "run.tar")
 
 
 @pytest.mark.usefixtures("low_default")
-def test_a_fast_run_that_exceeds_the_default_fuel_is_replayed_with_more(tmp_path: Path) -> None:
+def test_a_fast_run_that_exceeds_the_default_fuel_is_replayed_with_more(tmp_path):
     model = large_models.create_opinions(100)
     with pytest.raises(RuleFailed, match="raise fuel_limit"):
         run(tmp_path, model)
@@ -93,14 +92,14 @@ def test_a_fast_run_that_exceeds_the_default_fuel_is_replayed_with_more(tmp_path
 
 
 @pytest.mark.usefixtures("low_default")
-def test_the_fuel_is_also_raised_if_the_rules_of_a_beat_exceed_it_only_together(tmp_path: Path) -> None:
+def test_the_fuel_is_also_raised_if_the_rules_of_a_beat_exceed_it_only_together(tmp_path):
     rule = "\n@every_beat()\ndef {0}(state):\n    people['{0}'] = sum(n for n in range(9_000))\n"
     source = "from agentworld import every_beat, rows\npeople = rows('people')" + "".join(map(rule.format, "abcd"))
     run(tmp_path, (source, {}))  # the kernel calls each rule alone, and reports no failure
     run(tmp_path, (source, {}), fast=True).verify()
 
 
-def test_a_fuel_limit_that_the_program_has_set_is_not_raised(tmp_path: Path) -> None:
+def test_a_fuel_limit_that_the_program_has_set_is_not_raised(tmp_path):
     with pytest.raises(RunDiffers, match="fuel_limit above 10_000_000"):
         run(tmp_path, large_models.create_opinions(100), fast=True, fuel_limit=10**7).verify()
 
@@ -108,14 +107,12 @@ def test_a_fuel_limit_that_the_program_has_set_is_not_raised(tmp_path: Path) -> 
 @pytest.mark.parametrize(
     ("create", "count"), [(large_models.create_births, 2_000), (large_models.create_settlement, 8_000)]
 )
-def test_reading_a_table_while_it_grows_needs_little_fuel(
-    tmp_path: Path, create: Callable[[int], Model], count: int
-) -> None:
+def test_reading_a_table_while_it_grows_needs_little_fuel(tmp_path, create, count):
     run(tmp_path, create(count), fuel_limit=500_000_000)
 
 
 @pytest.mark.parametrize("mode", ["fast", "native"])
-def test_lengths_and_ranges_follow_the_changes_of_a_call(tmp_path: Path, mode: str) -> None:
+def test_lengths_and_ranges_follow_the_changes_of_a_call(tmp_path, mode):
     (tmp_path / "tables.py").write_text(TABLE_USER)
     tables = World(tmp_path / "tables.py", strict=True, fast=mode == "fast", native=mode == "native")
     tables.step(ms=10_000)

@@ -66,7 +66,7 @@ def conform(annotation: str, row: Any, definitions: str = "") -> Any:
 
 
 @pytest.mark.slow
-def test_an_ordinary_file_gets_the_declared_types_in_the_order_of_its_columns(fair: Path) -> None:
+def test_an_ordinary_file_gets_the_declared_types_in_the_order_of_its_columns(fair):
     assert repr(World(fair, fast=True, rows=read_csv(CSV)).rows("fair", "people")) == repr({
         "ada": {"side": "buyer", "worth": 90, "greed": 1.0, "age": None, "note": "new"},
         "bob": {"side": "seller", "worth": 70, "greed": 2.0, "age": 40, "nickname": "Bobby", "note": None},
@@ -85,14 +85,14 @@ def test_an_ordinary_file_gets_the_declared_types_in_the_order_of_its_columns(fa
         ("greed", "other", "['ada']: greed is missing among side, worth, other"),
     ],
 )
-def test_a_wrong_cell_is_refused_with_its_key_and_column(fair: Path, old: str, new: str, message: str) -> None:
+def test_a_wrong_cell_is_refused_with_its_key_and_column(fair, old, new, message):
     with pytest.raises(InvalidField) as caught:
         World(fair, fast=True, rows=read_csv(CSV.replace(old, new)))
     assert str(caught.value).startswith("rows['fair.people']" + message)
 
 
 @pytest.mark.slow
-def test_a_built_module_checks_its_rows_too(fair: Path) -> None:
+def test_a_built_module_checks_its_rows_too(fair):
     module = read_module(fair)
     (built := fair.with_suffix(".wasm")).write_bytes(module.code)
     fair.with_suffix(".json").write_text(json.dumps(manifest_of(module, "module")))
@@ -103,7 +103,7 @@ def test_a_built_module_checks_its_rows_too(fair: Path) -> None:
 
 
 @pytest.mark.slow
-def test_rows_of_an_earlier_shape_are_checked_after_their_migration(tmp_path: Path) -> None:
+def test_rows_of_an_earlier_shape_are_checked_after_their_migration(tmp_path):
     migration = '@migration("lower", people, in_new_worlds=True)\ndef lower(state, key, row):\n'
     fair = write_fair(tmp_path, f'{FAIR}{migration}    row["side"] = row["side"].lower()\n')
     World(fair, fast=True, rows={"fair.people": {"ada": ADA | {"side": "Buyer"}}})
@@ -128,7 +128,7 @@ def test_rows_of_an_earlier_shape_are_checked_after_their_migration(tmp_path: Pa
         ("Annotated[float, range(2), object()]", 7, 7.0),
     ],
 )
-def test_a_value_gets_its_declared_type(annotation: str, given: Any, stored: Any) -> None:
+def test_a_value_gets_its_declared_type(annotation, given, stored):
     assert repr(conform(annotation, given)) == repr(stored)
 
 
@@ -145,12 +145,12 @@ def test_a_value_gets_its_declared_type(annotation: str, given: Any, stored: Any
         ("dict[str, list[int]] | None", {"a": [1, "b"]}, "a.1 must be a whole number"),
     ],
 )
-def test_a_value_of_another_type_is_refused(annotation: str, given: Any, message: str) -> None:
+def test_a_value_of_another_type_is_refused(annotation, given, message):
     with pytest.raises(InvalidField, match=message):
         conform(annotation, given)
 
 
-def test_a_recursive_type_is_checked_down_to_its_first_repetition() -> None:
+def test_a_recursive_type_is_checked_down_to_its_first_repetition():
     definitions = (
         "Tree = list['Tree']\nclass Node(TypedDict):\n    size: float\n    next: 'Node | None'\n    tree: Tree"
     )
@@ -168,6 +168,6 @@ def test_a_recursive_type_is_checked_down_to_its_first_repetition() -> None:
         "def t() -> Rows[int]:\n    return rows('t')",
     ],
 )
-def test_a_type_is_found_in_each_form_of_declaration(declaration: str) -> None:
+def test_a_type_is_found_in_each_form_of_declaration(declaration):
     source = f"from typing import *\nfrom agentworld import *\nu: Rows[str] = rows('u', 'other')\n{declaration}"
     assert find_row_schemas("m", source.encode(), ()) == {"t": {"type": "integer"}}

@@ -83,14 +83,14 @@ def drawn(world: World) -> list[Any]:
     return [row["row"] for row in world.table("dice.drawn")]
 
 
-def test_the_published_vectors_follow_from_the_published_description() -> None:
+def test_the_published_vectors_follow_from_the_published_description():
     vectors = published_vectors()
     assert [row[1:] for row in vectors] == [expected_row("7", row[0].split()) for row in vectors]
     assert len(vectors) == 5
 
 
 @pytest.mark.parametrize("native", [False, True])
-def test_a_script_draws_the_published_vectors(dice: Path, native: bool) -> None:
+def test_a_script_draws_the_published_vectors(dice, native):
     world = World(dice, seed=7, native=native, strict=True)
     ada = world.agent("ada")
     ada.act("dice.roll")
@@ -122,7 +122,7 @@ def test_only_the_seed_and_the_decisions_change_the_numbers(dice, save_script):
     assert drawn(other)[0] != drawn(plain)[0]
 
 
-def test_forks_continue_with_the_numbers_of_their_parent(dice: Path) -> None:
+def test_forks_continue_with_the_numbers_of_their_parent(dice):
     world = World(dice, seed=7, strict=True)
     world.agent("ada").act("dice.roll")
     world.step(ms=1_000)
@@ -135,7 +135,7 @@ def test_forks_continue_with_the_numbers_of_their_parent(dice: Path) -> None:
     assert not any(row in earlier for row in drawn(fork))
 
 
-def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_in_a_fast_world(dice: Path) -> None:
+def test_retries_of_an_action_that_is_refused_at_random_draw_the_same_in_a_fast_world(dice):
     def run(*, fast: bool) -> list[Any]:
         world = World(dice, seed=7, strict=True, fast=fast)
         ada, bob = world.agents(["ada", "bob"])
@@ -155,10 +155,10 @@ async def genesis_seed_of(seed: str) -> str:
 
 
 @pytest.mark.parametrize("seed", ["7" * 256, "é" * 200, "🎲" * 256], ids=["digits", "accents", "emoji"])
-async def test_a_manifest_an_option_and_an_in_process_world_give_a_genesis_the_same_seed(seed: str) -> None:
+async def test_a_manifest_an_option_and_an_in_process_world_give_a_genesis_the_same_seed(seed):
     world = parse_manifest(manifest("World", "aurora", {"genesis": genesis_fields(seed, None)}))
     assert await genesis_seed_of(seed) == world.spec.genesis.random_seed == seed
 
 
-async def test_an_in_process_world_hashes_a_seed_that_is_too_long_for_a_genesis() -> None:
+async def test_an_in_process_world_hashes_a_seed_that_is_too_long_for_a_genesis():
     assert await genesis_seed_of("é" * 257) == content_id("é".encode() * 257)

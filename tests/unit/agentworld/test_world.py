@@ -248,7 +248,7 @@ def test_unknown_table_or_module_raises_instead_of_returning_no_rows(tmp_path):
 
 
 @pytest.mark.parametrize("fast", [False, True])
-def test_a_step_with_the_same_action_twice_can_be_exported(tmp_path: Path, fast: bool) -> None:
+def test_a_step_with_the_same_action_twice_can_be_exported(tmp_path, fast):
     world = World(fast=fast)
     action = world.agent("ada").action("agent.move", to=[1, 2])
     assert [receipt.code for receipt in world.step([action] * 3)] == ["", "nonce_used", "nonce_used"]

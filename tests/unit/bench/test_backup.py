@@ -1,7 +1,5 @@
 """The waits of the subject ``backup``."""
 
-from __future__ import annotations
-
 import json
 from types import SimpleNamespace
 

@@ -1,7 +1,5 @@
 """The load generator of the benchmarks, against an aiohttp server on loopback."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 
@@ -56,31 +54,31 @@ async def send(target: Target, bodies: list[bytes], **options) -> Generator:
 @pytest.mark.parametrize("interval", [None, 0.001])
 @pytest.mark.parametrize("connections", [2, 8])
 @pytest.mark.parametrize("socket_path", ["", "/socket"])
-async def test_every_message_is_sent_once_and_answered(target, socket_path, connections, interval) -> None:
+async def test_every_message_is_sent_once_and_answered(target, socket_path, connections, interval):
     target = dataclasses.replace(target, socket_path=socket_path)
     generator = await send(target, BODIES, connections=connections, interval=interval)
     assert sorted(generator.answers) == [body * 2 for body in BODIES]
     assert len(generator.latencies) == len(BODIES)
 
 
-async def test_latency_includes_the_wait_for_a_free_connection(target) -> None:
+async def test_latency_includes_the_wait_for_a_free_connection(target):
     generator = await send(target, [b"stall", b"next"], connections=1, interval=0.001)
     assert generator.latencies[1] == pytest.approx(generator.seconds - 0.001, abs=1e-6)
 
 
 @pytest.mark.parametrize("interval", [None, 0.001])
-async def test_a_closed_socket_fails_the_run_with_its_code(target, interval) -> None:
+async def test_a_closed_socket_fails_the_run_with_its_code(target, interval):
     target = dataclasses.replace(target, socket_path="/socket")
     with pytest.raises(ConnectionError, match="close code 1013"):
         await send(target, [b"a", b"close", b"b"], connections=1, interval=interval)
 
 
-async def test_a_refused_handshake_fails_the_run_with_its_status(target) -> None:
+async def test_a_refused_handshake_fails_the_run_with_its_status(target):
     with pytest.raises(ConnectionError, match="404"):
         await send(dataclasses.replace(target, socket_path="/missing"), BODIES, connections=1)
 
 
-async def test_answers_may_arrive_in_any_pieces() -> None:
+async def test_answers_may_arrive_in_any_pieces():
     answers = []
     connection = Connection(Target(url="", socket_path="/"), lambda _, answer: answers.append(answer))
     for byte in b"HTTP/1.1 101 Switching Protocols\r\n\r\n\x82\x7e\x01\x00" + bytes(256):

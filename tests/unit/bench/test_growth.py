@@ -1,7 +1,5 @@
 """The arithmetic of the subject ``growth``."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.bench.growth import TINY, Cost, compare

@@ -1,7 +1,5 @@
 """The results that a benchmark run writes to build/bench.json and to the documentation."""
 
-from __future__ import annotations
-
 import json
 from dataclasses import replace
 from pathlib import Path
@@ -41,14 +39,14 @@ def table_after(root: Path, result: Result, machine: str) -> str:
     return read_generated(root / PAGE)
 
 
-def test_the_page_has_the_rows_for_users_and_the_readme_repeats_three() -> None:
+def test_the_page_has_the_rows_for_users_and_the_readme_repeats_three():
     for_users, headlines = (parse_tables(read_generated(ROOT / page)) for page in (PAGE, README))
     assert all(row.is_for_users for row in for_users)
     assert (len(headlines), 12 <= len(for_users) <= 18) == (3, True)
     assert read_generated(ROOT / README) == select_headlines(read_generated(ROOT / PAGE))
 
 
-def test_the_page_shows_losses_but_no_goal_or_earlier_release(root: Path) -> None:
+def test_the_page_shows_losses_but_no_goal_or_earlier_release(root):
     row = Result(id="beats", case="Idle: disk", ours=5, theirs=10, unit="MB", peer="agent-world 0.2.0", limit=4)
     loss = replace(row, case="Idle: CPU", unit="Hz", peer="a tenth of them", ratios=[0.5], goal=1)
     not_for_users = replace(row, case="Idle: memory")
@@ -63,14 +61,14 @@ def test_the_page_shows_losses_but_no_goal_or_earlier_release(root: Path) -> Non
     ("ratio", "cpu_percent", "verdict"),
     [(20, 50, "meets the goal of"), (5, 95, "not at most 0.1, but meets"), (5, 89, "misses the goal of")],
 )
-def test_a_goal_may_accept_a_cpu_bound_run(tmp_path: Path, ratio: int, cpu_percent: int, verdict: str) -> None:
+def test_a_goal_may_accept_a_cpu_bound_run(tmp_path, ratio, cpu_percent, verdict):
     row = replace(TOWN, theirs=1, quantity="time", ratios=[ratio], goal=10, cpu_percent=cpu_percent)
     write_json([row], "machine A", tmp_path / "bench.json")
     assert verdict in format_row(row)
     assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] == ("meets" in verdict)
 
 
-def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) -> None:
+def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root):
     row = Result(
         id="town", case="rate", ours=5, theirs=10, unit="Hz", peer="peer", ratios=[0.4, 0.5, 0.6], goal=1, headline=True
     )
@@ -80,7 +78,7 @@ def test_the_readme_keeps_the_ratio_but_not_the_goal_or_the_range(root: Path) ->
     ]
 
 
-def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
+def test_a_subject_replaces_only_its_own_rows(root):
     table_after(root, Result(id="memory", case="memory after an hour", ours=300, unit="MiB"), "machine A")
     table_after(root, TOWN, "machine A")
     assert table_after(root, MEMORY, "machine A").splitlines()[4:] == [
@@ -93,7 +91,7 @@ def test_a_subject_replaces_only_its_own_rows(root: Path) -> None:
 
 
 @pytest.mark.parametrize(("old", "new"), [("laptop", "server"), ("3.11", "3.12"), ("0.3.0", "0.4.0")])
-def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: str, new: str) -> None:
+def test_rows_keep_their_caption_until_they_are_measured_again(root, old, new):
     first = "a laptop, Python 3.11, agent-world 0.3.0"
     second = first.replace(old, new)
     town_table = table_after(root, TOWN, first)
@@ -106,13 +104,13 @@ def test_rows_keep_their_caption_until_they_are_measured_again(root: Path, old: 
 
 
 @pytest.mark.parametrize("python", ["3.11.7", "3.11.0rc1"])
-def test_patch_releases_of_python_share_a_table(root: Path, python: str) -> None:
+def test_patch_releases_of_python_share_a_table(root, python):
     table_after(root, TOWN, "a laptop, Python 3.11.2")
     table = table_after(root, MEMORY, f"a laptop, Python {python}")
     assert table == f"Measured on a laptop, Python 3.11.\n\n{HEADER}\n{format_row(TOWN)}\n{format_row(MEMORY)}"
 
 
-def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> None:
+def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root):
     lossy, slow = (replace(TOWN, case=f"{name}: time") for name in ("lossy", "slow"))
     publish([replace(slow, ours=9), lossy], "machine A", subjects=["town"], root=root)
     for result, expected in ((replace(slow, partial=True), [slow, lossy]), (lossy, [lossy])):
@@ -120,9 +118,7 @@ def test_a_partial_run_replaces_only_the_rows_of_its_scenarios(root: Path) -> No
         assert read_generated(root / PAGE).splitlines()[4:] == [*map(format_row, expected)]
 
 
-def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
-    root: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(root, monkeypatch, capsys):
     failed = Result(id="town", case="slow", ours=0, unit="", error="no | block")
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [failed, TOWN])
     assert bench.main(["--only", "town"], root) == 1
@@ -131,13 +127,13 @@ def test_a_failed_case_fails_the_run_and_keeps_its_logs_and_the_other_cases(
     assert len(list(root.glob("build/bench-town-*"))) == 1
 
 
-def test_a_quick_run_publishes_nothing(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_quick_run_publishes_nothing(root, monkeypatch):
     monkeypatch.setitem(bench.SUBJECTS, "town", lambda *_: [TOWN])
     assert bench.main(["--quick", "--only", "town"], root) == 0
     assert {read_generated(root / page) for page in (PAGE, README)} == {""}
 
 
-def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root, monkeypatch):
     def fail(*_: object) -> list[Result]:
         raise TimeoutError("no block")
 
@@ -162,16 +158,14 @@ def test_a_failed_subject_fails_the_run_and_the_others_are_kept(root: Path, monk
 
 
 @pytest.mark.parametrize(("requests", "verdict", "is_met"), [(15, "meets", True), (16, "misses", False)])
-def test_a_limit_is_the_highest_figure_that_meets_the_goal(
-    tmp_path: Path, requests: int, verdict: str, is_met: bool
-) -> None:
+def test_a_limit_is_the_highest_figure_that_meets_the_goal(tmp_path, requests, verdict, is_met):
     row = Result(id="fleet", case="requests", ours=requests, unit="a minute", peer="peer", theirs=263, limit=15)
     assert format_row(row).endswith(f"| peer: 263 a minute; {verdict} the goal of at most 15 |")
     write_json([row], "machine", tmp_path / "bench.json")
     assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] is is_met
 
 
-def test_a_single_ratio_has_no_range(tmp_path: Path) -> None:
+def test_a_single_ratio_has_no_range(tmp_path):
     row = Result(
         id="fleet", case="edit", ours=3, unit="s", peer="few", theirs=1, ratios=[1 / 3], quantity=LATENCY, goal=0.5
     )
@@ -180,7 +174,7 @@ def test_a_single_ratio_has_no_range(tmp_path: Path) -> None:
     assert json.loads((tmp_path / "bench.json").read_text())[0]["met"] is False
 
 
-def test_an_unknown_subject_is_refused_with_the_choices(capsys: pytest.CaptureFixture[str]) -> None:
+def test_an_unknown_subject_is_refused_with_the_choices(capsys):
     with pytest.raises(SystemExit):
         bench.main(["--only", "town,codec"])
     assert "unknown subject codec; choose from town, memory" in capsys.readouterr().err

@@ -1,7 +1,5 @@
 """The order of a comparison's runs, and the rows that describe a win or a loss."""
 
-from __future__ import annotations
-
 import json
 from functools import partial
 
@@ -16,7 +14,7 @@ def run_of(seconds: float) -> LoadRun:
     return LoadRun(committed=100, seconds=seconds, cpu_seconds=seconds, latencies=[0, seconds, 99])
 
 
-def test_the_order_of_the_loads_alternates() -> None:
+def test_the_order_of_the_loads_alternates():
     order = []
 
     def load(name: str) -> LoadRun:

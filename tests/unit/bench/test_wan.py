@@ -1,9 +1,6 @@
 """The choice of cases for the subject ``wan``, and the results of cases that do not finish."""
 
-from __future__ import annotations
-
 import subprocess
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -12,7 +9,7 @@ from tests.bench.selection import select_cases
 from tests.bench.wan import CASES, STAGES, collect_results
 
 
-def test_cases_are_selected_by_the_beginnings_of_their_names(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cases_are_selected_by_the_beginnings_of_their_names(monkeypatch):
     def select(text: str) -> list[str]:
         monkeypatch.setenv("WAN_CASES", text)
         return select_cases("WAN_CASES", CASES)
@@ -23,7 +20,7 @@ def test_cases_are_selected_by_the_beginnings_of_their_names(monkeypatch: pytest
         select("burst,slow")
 
 
-def test_each_case_has_its_own_name_and_its_own_scenario_in_the_table() -> None:
+def test_each_case_has_its_own_name_and_its_own_scenario_in_the_table():
     titles = {case.title for case in CASES.values()}
     assert len(titles) == sum(map(len, STAGES))
     assert not any(":" in title for title in titles)
@@ -32,7 +29,7 @@ def test_each_case_has_its_own_name_and_its_own_scenario_in_the_table() -> None:
 @pytest.mark.parametrize(
     ("outcome", "cause"), [(subprocess.TimeoutExpired("case", 0), "not finished"), (-9, "exited with code -9")]
 )
-def test_a_case_that_hangs_or_dies_gets_a_failed_row(tmp_path: Path, outcome: object, cause: str) -> None:
+def test_a_case_that_hangs_or_dies_gets_a_failed_row(tmp_path, outcome, cause):
     process = Mock(wait=Mock(side_effect=[outcome]))
     (result,) = collect_results(CASES["commit-lease"], process, work_dir=tmp_path, deadline=0)
     assert result.error.startswith(cause)

@@ -1,7 +1,5 @@
 """An organizer converts between accounts and agent IDs, with the settings of the world and the logs of its nodes."""
 
-from __future__ import annotations
-
 import json
 import logging
 

@@ -1,7 +1,5 @@
 """The bucket URL, the credentials and the advice of a restore."""
 
-from __future__ import annotations
-
 from unittest.mock import Mock
 
 import pytest
@@ -24,13 +22,13 @@ def _no_variables(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("folder", ["my backups/größe", "my%20backups/gr%C3%B6%C3%9Fe"])
-def test_bucket_url_is_accepted_plain_or_percent_encoded(folder: str) -> None:
+def test_bucket_url_is_accepted_plain_or_percent_encoded(folder):
     store, world_id = _parse_bucket_url(f"http://127.0.0.1:9000/worlds/{folder}/aurora", "")
     assert (store.bucket, store.prefix, world_id) == ("worlds", "my backups/größe", "aurora")
 
 
 @pytest.mark.parametrize("from_snapshot", [False, True])
-def test_a_long_or_damaged_history_suggests_the_snapshot(capsys: pytest.CaptureFixture, from_snapshot: bool) -> None:
+def test_a_long_or_damaged_history_suggests_the_snapshot(capsys, from_snapshot):
     job = Mock(from_snapshot=from_snapshot, plan=Mock(point=Mock(height=LONG_HISTORY_BLOCKS)))
     option = "--height" if from_snapshot else "--from-snapshot"
     with pytest.raises(NotFound, match=option), RestoreJob._reading_blocks(job, "restoring"):
@@ -38,13 +36,13 @@ def test_a_long_or_damaged_history_suggests_the_snapshot(capsys: pytest.CaptureF
     assert ("--from-snapshot" in capsys.readouterr().err) != from_snapshot
 
 
-async def test_local_nodes_cannot_fetch_the_history_with_a_session_token() -> None:
+async def test_local_nodes_cannot_fetch_the_history_with_a_session_token():
     job = Mock(credentials={}, store_spec=Mock(uses_workload_identity=False))
     with pytest.raises(InvalidField, match="AWS_SESSION_TOKEN"):
         await RestoreJob._check_access_of_nodes(job)
 
 
-def test_aws_environment_variables_provide_credentials_region_and_endpoint(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_aws_environment_variables_provide_credentials_region_and_endpoint(monkeypatch):
     with pytest.raises(InvalidField, match="or set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"):
         _find_credentials([])
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "id")

@@ -1,7 +1,5 @@
 """The main CLI commands, run against a real node and against misbehaving gateways."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import dataclasses
@@ -18,7 +16,6 @@ from typing import Any
 
 import pytest
 from aiohttp import web
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli import suggestions
@@ -50,9 +47,7 @@ def invoke(*words: object, text: str | None = None) -> Result:
     return CliRunner().invoke(app, [str(word) for word in words], input=text)
 
 
-def test_suggested_command_includes_the_gateway_only_if_it_is_not_the_default(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_suggested_command_includes_the_gateway_only_if_it_is_not_the_default(monkeypatch):
     monkeypatch.setenv("AGENTWORLD_GATEWAY", "http://a:1")
     assert (
         format_command("store", "repair")
@@ -64,7 +59,7 @@ def test_suggested_command_includes_the_gateway_only_if_it_is_not_the_default(
     )
 
 
-def test_suggested_command_keeps_the_access_of_the_owner(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggested_command_keeps_the_access_of_the_owner(monkeypatch):
     monkeypatch.setattr(suggestions, "find_replacement", lambda url: Endpoint(url, Credentials()))
     assert format_command("submit", gateway="http://a:1") == "AGENTWORLD_GATEWAY=http://a:1 agentworld submit"
 
@@ -142,7 +137,7 @@ def send_to_ada(bodies: Sequence[Any]) -> list[str]:
 
 
 class TestSubmit:
-    def test_actions_come_from_a_file_or_standard_input(self, node: Node, ada: tuple[str, ...], tmp_path: Path) -> None:
+    def test_actions_come_from_a_file_or_standard_input(self, node, ada, tmp_path):
         rows = [
             {"kind": "agent.register", "payload": {"position": [0, 0]}},
             {"kind": "agent.move", "payload": {"to": [1, 1]}},
@@ -156,7 +151,7 @@ class TestSubmit:
         assert invoke("submit", *ada, "--file", "-", text=more).exit_code == 0
         assert node.ledger.chain.tree.get(b"agent/ada") is not None
 
-    def test_actions_are_shown_as_committed_or_as_refused_with_a_remedy(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_actions_are_shown_as_committed_or_as_refused_with_a_remedy(self, node, ada):
         result = invoke("submit", *ada, "agent.move", '{"to": [1, 1]}')
         assert (result.exit_code, "unauthorized: the agent ada is not registered" in result.stdout) == (FAILED, True)
         result = invoke("submit", *ada, "agent.register", '{"position": [0, 0]}', "agent.move", '{"to": [3, 4]}')
@@ -174,9 +169,7 @@ class TestSubmit:
             result = invoke("submit", *ada, *words)
             assert (result.exit_code, remedy in result.stdout) == (FAILED, True), result.stdout
 
-    def test_an_action_is_committed_after_a_block_that_was_slow_to_build(
-        self, node: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_an_action_is_committed_after_a_block_that_was_slow_to_build(self, node, ada, monkeypatch):
         monkeypatch.setattr("agentworld_node.consensus.builder.DEADLINE_MS", -1)
         for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
             assert invoke("submit", *ada, *words).exit_code == 0
@@ -198,16 +191,14 @@ class TestSubmit:
             pytest.param(("agent.move", "[1, 1]"), "object", id="list-payload"),
         ],
     )
-    def test_invalid_arguments_are_reported(
-        self, node: Node, ada: tuple[str, ...], words: tuple[str, ...], says: str, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_invalid_arguments_are_reported(self, node, ada, words, says, text_snapshot):
         result = invoke("submit", *ada, *words, text="")
         assert result.exit_code == FAILED
         assert says in result.stderr
         assert result.stderr == text_snapshot
         assert result.stdout == ""
 
-    def test_invalid_line_in_a_file_is_reported_with_its_number(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_invalid_line_in_a_file_is_reported_with_its_number(self, node, ada):
         good = '{"kind": "agent.register", "payload": {"position": [0, 0]}}\n'
         for text in (
             "[]",
@@ -221,9 +212,7 @@ class TestSubmit:
             result = invoke("submit", *ada, "--file", "-", text=good + text)
             assert (result.exit_code, "line 2" in result.stderr) == (FAILED, True), text
 
-    def test_unknown_outcome_prints_a_nonce_that_makes_the_retry_idempotent(
-        self, node: Node, background: Background, ada: tuple[str, ...], material: Material
-    ) -> None:
+    def test_unknown_outcome_prints_a_nonce_that_makes_the_retry_idempotent(self, node, background, ada, material):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         words = ("submit", *ada, "message.send", '{"to": "ada", "body": "hello"}', "agent.move", '{"to": [1, 1]}')
         with (
@@ -239,18 +228,16 @@ class TestSubmit:
         assert node.ledger.chain.tree.get(b"mail/ada/" + b"1".zfill(20)) is not None
         assert node.ledger.chain.tree.get(b"mail/ada/" + b"2".zfill(20)) is None
 
-    def test_nonce_in_nanoseconds_is_refused_with_a_hint(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_nonce_in_nanoseconds_is_refused_with_a_hint(self, node, ada):
         result = invoke("submit", *ada, "agent.register", "--nonce", time.time_ns())
         assert (result.exit_code, "date +%s%6N" in result.stderr) == (FAILED, True)
 
-    def test_missing_key_file_is_reported(self, node: Node, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_missing_key_file_is_reported(self, node, tmp_path, text_snapshot):
         result = invoke("submit", "--key", tmp_path / "none", "--agent", "ada", "agent.move")
         assert (result.exit_code, "agentworld keys generate" in result.stderr) == (FAILED, True)
         assert result.stderr == text_snapshot
 
-    def test_agent_and_key_default_to_a_new_agent_named_after_the_user(
-        self, node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_agent_and_key_default_to_a_new_agent_named_after_the_user(self, node, tmp_path, monkeypatch):
         monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
         monkeypatch.setenv("LOGNAME", "Zoë Miller")
         for x in (1, 2):
@@ -261,14 +248,12 @@ class TestSubmit:
 
 class TestReadCommands:
     @pytest.mark.parametrize("problem", ["beat_problem", "action_problem"])
-    def test_status_reports_beats_and_actions_that_the_proposer_cannot_execute(
-        self, node: Node, problem: str, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_status_reports_beats_and_actions_that_the_proposer_cannot_execute(self, node, problem, monkeypatch):
         monkeypatch.setattr(type(node.omissions), problem, "too slow in module terrain")
         shown = invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}").stdout
         assert "too slow in module terrain" in shown
 
-    def test_status_names_the_engine_and_its_failed_test(self, node: Node, tmp_path: Path) -> None:
+    def test_status_names_the_engine_and_its_failed_test(self, node, tmp_path):
         words = ("status", "--gateway", f"http://127.0.0.1:{node.http_port}")
         assert (engine_name() in invoke(*words).stdout, "engine problem" in invoke(*words).stdout) == (True, False)
         sandbox = LazySandbox(tmp_path)
@@ -278,7 +263,7 @@ class TestReadCommands:
             assert f"engine problem  {sandbox.problem}" in invoke(*words).stdout
 
     @pytest.mark.quick
-    def test_status_revocations_and_keys_are_shown(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_status_revocations_and_keys_are_shown(self, node, ada):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         (status,) = lines(invoke("status", "--gateway", f"http://127.0.0.1:{node.http_port}", "-o", "json"))
         assert (status["node_id"], status["head"]["height"]) == ("v0", 1)
@@ -294,7 +279,7 @@ class TestReadCommands:
         }
         assert "governance" in invoke("keys", "list").stdout
 
-    def test_revoked_keys_are_listed_once_a_directory_has_them(self, node: Node, background: Background) -> None:
+    def test_revoked_keys_are_listed_once_a_directory_has_them(self, node, background):
         statement = revocation(signer("eve").key_id)
         directory = next_epoch(
             node.ledger.genesis.directory, revoked=[RevokedKey(statement.key_id, unsigned_id(statement))]
@@ -304,9 +289,7 @@ class TestReadCommands:
         (rows,) = lines(invoke("keys", "list", "-o", "json"))
         assert [row["key_id"] for row in rows if row["state"] == "revoked"] == [statement.key_id]
 
-    def test_follow_starts_with_the_newest_block_and_describes_its_events(
-        self, node: Node, ada: tuple[str, ...]
-    ) -> None:
+    def test_follow_starts_with_the_newest_block_and_describes_its_events(self, node, ada):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         invoke("submit", *ada, "agent.move", '{"to": [3, 4]}', "message.send", '{"to": "eve", "body": 1}')
         result = invoke("follow", "--count", 1)
@@ -318,9 +301,7 @@ class TestReadCommands:
         result = invoke("follow", "--from", 1, "--count", 1, "--agent", "ada", "--kind", "agent.m*", "-o", "json")
         assert [event["kind"] for event in lines(result)[0]["events"]] == ["agent.moved"]
 
-    def test_follow_stops_at_the_head_or_at_the_given_height(
-        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_follow_stops_at_the_head_or_at_the_given_height(self, node, ada, text_snapshot):
         assert "no block has been committed yet" in invoke("follow", "--no-follow").stderr
         for words in (("agent.register", '{"position": [0, 0]}'), ("agent.move", '{"to": [1, 1]}')):
             invoke("submit", *ada, *words)
@@ -340,9 +321,7 @@ class TestReadCommands:
         assert "(invalid_field) --to:" in error
         assert error == text_snapshot
 
-    def test_events_prints_csv_json_or_excel(
-        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_events_prints_csv_json_or_excel(self, node, ada, text_snapshot):
         for words in (
             ("agent.register", '{"position": [0, 0]}'),
             ("object.create", '{"object_id": "lamp", "data": "é,1"}'),
@@ -360,7 +339,7 @@ class TestReadCommands:
         assert nothing.stderr == text_snapshot
         assert invoke("events", "lake.caught", "-o", "excel").stdout == "\ufeff" + nothing.stdout
 
-    def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_events_escapes_spreadsheet_formulas_in_agent_text(self, node, ada):
         said = ["=1+1", "+49 170", "-x", "@x", "\t=1", "\r=1", "\n=1", "＝1", "b", "a\r\nb", -5, ["=1"]]
         invoke("submit", *ada, "agent.register", '{"position": [-3, 0]}')
         invoke("submit", *ada, *send_to_ada(said))
@@ -371,7 +350,7 @@ class TestReadCommands:
         assert [row["body"] for row in lines(invoke("events", "message.sent", "-o", "json"))] == said
 
     @pytest.mark.quick
-    def test_control_characters_in_agent_text_are_escaped(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_control_characters_in_agent_text_are_escaped(self, node, ada):
         escapes = {"\x07": r"\x07", "\x1b": r"\x1b", "\x9b": r"\x9b", "\r": r"\x0d", "\u202e": r"\u202e", "\n": r"\n"}
         texts = [f"a{character}]0;title" for character in escapes]
         characters = "".join(escapes)  # `diff` would cut off the last characters of a longer value
@@ -392,7 +371,7 @@ class TestReadCommands:
             assert set(result.stdout + result.stderr) & escapes.keys() <= {"\n"}, words
         assert [row["body"] for row in lines(invoke("events", "message.sent", "-o", "json"))] == texts
 
-    def test_gateway_address_needs_no_scheme_and_a_wrong_path_is_not_an_empty_world(self, node: Node) -> None:
+    def test_gateway_address_needs_no_scheme_and_a_wrong_path_is_not_an_empty_world(self, node):
         for words in (("module", "list"), ("inspect", "state", "meta")):
             result = invoke(*words, "--gateway", f"localhost:{node.http_port}")
             assert result.exit_code == 0, result.output
@@ -400,13 +379,7 @@ class TestReadCommands:
         assert (result.exit_code, "path" in result.stderr) == (FAILED, True), result.output
 
     @pytest.mark.quick
-    def test_follow_reports_that_it_waits_for_a_future_height(
-        self,
-        background: Background,
-        material: Material,
-        monkeypatch: pytest.MonkeyPatch,
-        text_snapshot: SnapshotAssertion,
-    ) -> None:
+    def test_follow_reports_that_it_waits_for_a_future_height(self, background, material, monkeypatch, text_snapshot):
         disable_retries(monkeypatch)
         status = {"head": {"height": 3}, "sync": {"network_height": 3, "behind": False}}
         answers = web.json_response(status), web.Response(body=b"")
@@ -417,13 +390,7 @@ class TestReadCommands:
         assert notice == text_snapshot
         assert "--from: is neither a height nor a time" in invoke("follow", "--from", -1).stderr
 
-    def test_closed_stream_exits_with_3(
-        self,
-        background: Background,
-        material: Material,
-        monkeypatch: pytest.MonkeyPatch,
-        text_snapshot: SnapshotAssertion,
-    ) -> None:
+    def test_closed_stream_exits_with_3(self, background, material, monkeypatch, text_snapshot):
         disable_retries(monkeypatch)
         status = {"head": {"height": 3}, "sync": {"network_height": 3, "behind": False}}
         answers = web.json_response(status), web.Response(body=b"")
@@ -432,14 +399,12 @@ class TestReadCommands:
         assert (result.exit_code, gateway.url in result.stderr) == (NO_ANSWER, True)
         assert result.stderr == text_snapshot
 
-    def test_consensus_status_lists_no_missing_votes_while_idle(self, node: Node) -> None:
+    def test_consensus_status_lists_no_missing_votes_while_idle(self, node):
         shown = invoke("consensus", "status").stdout
         assert ("ok idle" in shown, "missing" in shown) == (True, False), shown
 
     @pytest.mark.quick
-    def test_network_commands_show_peers_providers_and_problems(
-        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_network_commands_show_peers_providers_and_problems(self, node, ada, text_snapshot):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         assert "v0 has no peers" in invoke("network", "peers").stdout
         result = invoke("network", "doctor")
@@ -463,7 +428,7 @@ class TestReadCommands:
         assert result.stdout.partition("[forged]; ")[2] == text_snapshot
 
     @pytest.mark.quick
-    def test_version_help_and_usage_errors_are_printed(self) -> None:
+    def test_version_help_and_usage_errors_are_printed(self):
         assert invoke("version").stdout.startswith("agentworld ")
         assert set(lines(invoke("version", "-o", "json"))[0]) == {"version"}
         assert "[KIND [PAYLOAD]…]\n" in invoke("submit", "--help").stdout
@@ -478,9 +443,7 @@ class TestReadCommands:
 
 class TestVerify:
     @pytest.mark.quick
-    def test_valid_world_is_verified_and_the_block_store_is_reused(
-        self, node: Node, ada: tuple[str, ...], tmp_path: Path
-    ) -> None:
+    def test_valid_world_is_verified_and_the_block_store_is_reused(self, node, ada, tmp_path):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("verify", "--replay", "--store", tmp_path / "store", "-o", "json")
         (report,) = lines(result)
@@ -490,7 +453,7 @@ class TestVerify:
         assert result.exit_code == 0
         assert "0 read, 1 from the store" in result.stdout
 
-    def test_diff_and_failed_verifications_have_their_exit_codes(self, node: Node, ada: tuple[str, ...]) -> None:
+    def test_diff_and_failed_verifications_have_their_exit_codes(self, node, ada):
         invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
         result = invoke("diff", 1, 1)
         assert (result.exit_code, "nothing changed" in result.stdout) == (0, True)
@@ -500,7 +463,7 @@ class TestVerify:
         assert invoke("verify", "--to", 7).exit_code == NO_ANSWER
         assert invoke("verify", "--to", -1).exit_code == USAGE
 
-    def test_unusable_store_directory_is_named_in_the_error(self, node: Node, tmp_path: Path) -> None:
+    def test_unusable_store_directory_is_named_in_the_error(self, node, tmp_path):
         (tmp_path / "file").touch()
         for folder in (tmp_path / "file" / "store", Path("/proc/store")):
             result = invoke("verify", "--store", folder)
@@ -510,9 +473,7 @@ class TestVerify:
 
 class TestInspect:
     @pytest.mark.quick
-    def test_inspect_shows_verified_agents_receipts_blocks_and_segments(
-        self, node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_inspect_shows_verified_agents_receipts_blocks_and_segments(self, node, ada, text_snapshot):
         (receipt,) = lines(invoke("submit", *ada, "agent.register", '{"position": [2, 3]}', "-o", "json"))
         (found,) = lines(invoke("inspect", "agent", "ada", "-o", "json"))
         assert (found["value"]["position"], found["state_root"]) == ([2, 3], node.ledger.chain.state_root)
@@ -531,7 +492,7 @@ class TestInspect:
 
 
 class TestKeys:
-    def test_key_is_generated_shown_and_not_overwritten(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_key_is_generated_shown_and_not_overwritten(self, tmp_path, text_snapshot):
         path = tmp_path / "ada.pem"
         (made,) = lines(invoke("keys", "generate", path, "-o", "json"))
         (shown,) = lines(invoke("keys", "show", path, "-o", "json"))
@@ -545,7 +506,7 @@ class TestKeys:
         assert other["key_id"] != made["key_id"]
         assert other["key_id"] in invoke("keys", "show", path).stdout
 
-    def test_missing_key_file_is_reported_as_json_on_request(self, tmp_path: Path) -> None:
+    def test_missing_key_file_is_reported_as_json_on_request(self, tmp_path):
         result = invoke("keys", "show", tmp_path / "none", "-o", "json")
         assert result.exit_code == FAILED
         assert result.stdout == ""
@@ -558,14 +519,14 @@ class TestMisbehavingGateways:
         disable_retries(monkeypatch)
 
     @pytest.mark.parametrize("words", [("module", "list"), ("status",), ("verify",), ("keys", "list"), ("follow",)])
-    def test_unreachable_gateway_exits_with_3(self, words: tuple[str, ...], silent_address: str) -> None:
+    def test_unreachable_gateway_exits_with_3(self, words, silent_address):
         result = invoke(*words, "--gateway", f"http://{silent_address}")
         assert result.exit_code == NO_ANSWER
         assert f"http://{silent_address}: connection refused" in result.stderr
         assert "Traceback" not in result.output
 
     @pytest.mark.parametrize("address", ["nonsense", "ftp://host", "http://", "http://host:99999", "http://host:x"])
-    def test_invalid_gateway_address_is_reported(self, address: str, text_snapshot: SnapshotAssertion) -> None:
+    def test_invalid_gateway_address_is_reported(self, address, text_snapshot):
         result = invoke("module", "list", "--gateway", address)
         assert result.exit_code == FAILED
         assert "(invalid_field) gateway:" in result.stderr
@@ -585,24 +546,20 @@ class TestMisbehavingGateways:
             (hang_up, NO_ANSWER),
         ],
     )
-    def test_gateway_error_is_printed_to_stderr_with_the_right_exit_code(
-        self, background: Background, words: tuple[str, ...], answer: Any, code: int
-    ) -> None:
+    def test_gateway_error_is_printed_to_stderr_with_the_right_exit_code(self, background, words, answer, code):
         with background_gateway(background, answer) as gateway:
             result = invoke(*words, "--gateway", gateway.url)
         assert result.exit_code == code, result.output
         assert result.stderr.startswith("error ")
         assert result.stdout == ""
 
-    def test_malformed_response_is_reported_as_an_error(self, background: Background) -> None:
+    def test_malformed_response_is_reported_as_an_error(self, background):
         with background_gateway(background, web.Response(body=b"garbage")) as gateway:
             for words in (("module", "list"), ("status",), ("verify",), ("keys", "list")):
                 result = invoke(*words, "--gateway", gateway.url)
                 assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
 
-    def test_action_not_committed_in_time_exits_with_3(
-        self, background: Background, ada: tuple[str, ...], material: Material
-    ) -> None:
+    def test_action_not_committed_in_time_exits_with_3(self, background, ada, material):
         async def answer(request: web.Request) -> web.StreamResponse:
             if request.path == "/v1/genesis":
                 return web.Response(body=encode(material.genesis))
@@ -613,7 +570,7 @@ class TestMisbehavingGateways:
             assert invoke(*words).exit_code == NO_ANSWER
             assert invoke(*words, "--no-wait").exit_code == 0
 
-    def test_status_counts_connected_peers_that_are_not_listed(self, background: Background) -> None:
+    def test_status_counts_connected_peers_that_are_not_listed(self, background):
         verdict = ProgressVerdict(state="Idle", message="idle")
         said = NodeStatus(node_id="v0", connected_peers=("12D4",), expected_peers=0, progress=verdict)
         with background_gateway(background, web.json_response(said.to_json())) as gateway:
@@ -621,12 +578,8 @@ class TestMisbehavingGateways:
         assert "1 connected, 0 listed" in shown
 
     def test_unanswered_action_is_shown_as_unknown_next_to_the_other_receipts(
-        self,
-        background: Background,
-        ada: tuple[str, ...],
-        material: Material,
-        monkeypatch: pytest.MonkeyPatch,
-    ) -> None:
+        self, background, ada, material, monkeypatch
+    ):
         monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 1)
         genesis = web.Response(body=encode(material.genesis))
         first = web.json_response({"results": [{"action_id": "a" * 64, "status": "pooled"}]})
@@ -639,9 +592,7 @@ class TestMisbehavingGateways:
         assert lost.split()[1:4] == ["unknown", "-", "gateway_unreachable:"]
 
     @pytest.mark.parametrize("text", ["[red]x[/red]", "[/x]", "\\\\[/x]"])
-    def test_text_from_the_gateway_is_not_interpreted_as_markup(
-        self, background: Background, ada: tuple[str, ...], material: Material, text: str
-    ) -> None:
+    def test_text_from_the_gateway_is_not_interpreted_as_markup(self, background, ada, material, text):
         results = web.json_response({"results": [{"error": {"code": text, "message": text}}]})
         words = ("submit", *ada, "agent.move", '{"to": [1, 1]}')
         with background_gateway(background, web.Response(body=encode(material.genesis)), results) as gateway:
@@ -657,9 +608,7 @@ class TestMisbehavingGateways:
 
 class TestNodeCommand:
     @pytest.mark.quick
-    def test_a_node_of_a_local_world_does_not_start_without_its_access_file(
-        self, material: Material, tmp_path: Path
-    ) -> None:
+    def test_a_node_of_a_local_world_does_not_start_without_its_access_file(self, material, tmp_path):
         config, access = tmp_path / "world/nodes/v0/config.json", tmp_path / "world/access/access.json"
         for file in (config, access):
             file.parent.mkdir(parents=True)
@@ -667,9 +616,7 @@ class TestNodeCommand:
         result = invoke("node", "--config", config)
         assert (result.exit_code, "--access-file: is required" in result.stderr) == (FAILED, True), result.stderr
 
-    def test_invalid_configuration_exits_with_1(
-        self, material: Material, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_invalid_configuration_exits_with_1(self, material, tmp_path, text_snapshot):
         good = material.config("v0").to_dict()
         path = tmp_path / "node.json"
         cases: list[tuple[Any, str]] = [
@@ -704,7 +651,7 @@ class TestNodeCommand:
             assert error == text_snapshot
         assert invoke("node").exit_code == USAGE
 
-    def test_configuration_can_be_yaml(self, material: Material, tmp_path: Path) -> None:
+    def test_configuration_can_be_yaml(self, material, tmp_path):
         config = material.config("v0")
         path = tmp_path / "node.yml"
         path.write_text(json.dumps(config.to_dict(), indent=2))
@@ -712,9 +659,7 @@ class TestNodeCommand:
 
 
 class TestMain:
-    def test_unexpected_exception_shows_a_traceback_only_in_debug_mode(
-        self, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-    ) -> None:
+    def test_unexpected_exception_shows_a_traceback_only_in_debug_mode(self, monkeypatch, capsys):
         monkeypatch.setattr("agentworld_cli.app.app", lambda: 1 // 0)
         monkeypatch.delenv("AGENTWORLD_DEBUG", raising=False)
         with pytest.raises(SystemExit) as ended:
@@ -725,7 +670,7 @@ class TestMain:
         with pytest.raises(ZeroDivisionError):
             main()
 
-    def test_keyboard_interrupt_exits_with_130(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_keyboard_interrupt_exits_with_130(self, monkeypatch):
         def interrupt(_self: object, *_rest: object) -> None:
             raise KeyboardInterrupt
 
@@ -744,7 +689,7 @@ def background_gateway(background: Background, *answers: Any, **options: Any) ->
         background.do(context.__aexit__(None, None, None))
 
 
-def test_genesis_hash_may_have_uppercase_letters_and_surrounding_whitespace() -> None:
+def test_genesis_hash_may_have_uppercase_letters_and_surrounding_whitespace():
     pasted = f" {'AB' * 32}\n"
     assert "--peer" in invoke("observe", "--world", "aurora", "--genesis-hash", pasted, "--peer", "nowhere").stderr
     result = invoke("verify", "nowhere", "--genesis-hash", pasted)

@@ -1,7 +1,5 @@
 """Commands and agents that are given no address use the world of the project in the current directory."""
 
-from __future__ import annotations
-
 import json
 import os
 from collections.abc import Callable, Iterator
@@ -57,9 +55,7 @@ def add_world(base: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[AddWorld]
 
 
 @pytest.mark.parametrize("words", ["events", "module list", "inspect block 1"])
-def test_commands_use_the_projects_world_unless_told_otherwise(
-    add_world: AddWorld, monkeypatch: pytest.MonkeyPatch, words: str
-) -> None:
+def test_commands_use_the_projects_world_unless_told_otherwise(add_world, monkeypatch, words):
     add_world("../copy", DEFAULT_GATEWAY)
     add_world(".", OWN)
     Path("agents").mkdir()
@@ -71,7 +67,7 @@ def test_commands_use_the_projects_world_unless_told_otherwise(
     assert f"connect to {DEFAULT_GATEWAY}" in invoke(*words.split()).stderr
 
 
-def test_another_projects_world_does_not_replace_a_stopped_one(add_world: AddWorld) -> None:
+def test_another_projects_world_does_not_replace_a_stopped_one(add_world):
     own = add_world(".")
     assert choose_gateway() == (DEFAULT_GATEWAY, ""), "the port may be forwarded from Kubernetes"
     add_world("../copy", DEFAULT_GATEWAY)
@@ -86,9 +82,7 @@ def test_another_projects_world_does_not_replace_a_stopped_one(add_world: AddWor
     assert world_dir_by_name("shop", None, prefer_running=True) == own
 
 
-def test_the_only_world_in_the_default_location_is_not_taken_from_another_project(
-    add_world: AddWorld, base: Path
-) -> None:
+def test_the_only_world_in_the_default_location_is_not_taken_from_another_project(add_world, base):
     other = add_world("../copy", folder=base / "shop")
     add_world(".")
     assert "another project" in invoke("reset", "--yes").stderr
@@ -100,7 +94,7 @@ def test_the_only_world_in_the_default_location_is_not_taken_from_another_projec
     assert only_running_world_dir() == running
 
 
-def test_a_directory_without_a_world_is_told_whose_world_it_uses(add_world: AddWorld) -> None:
+def test_a_directory_without_a_world_is_told_whose_world_it_uses(add_world):
     other = add_world("../copy", DEFAULT_GATEWAY)
     result = invoke("module", "list", "-o", "json")
     assert f"note: using the world of {Path('../copy').resolve()}" in result.stderr
@@ -109,7 +103,7 @@ def test_a_directory_without_a_world_is_told_whose_world_it_uses(add_world: AddW
     assert choose_gateway() == (DEFAULT_GATEWAY, ""), "dev has deployed this project's rules there"
 
 
-def test_a_world_belongs_to_the_directory_above_its_rules_from_which_it_was_started(add_world: AddWorld) -> None:
+def test_a_world_belongs_to_the_directory_above_its_rules_from_which_it_was_started(add_world):
     add_world("rules", OWN)
     assert choose_gateway() == (OWN, "")
     add_world("more", "http://127.0.0.1:8092")
@@ -117,25 +111,21 @@ def test_a_world_belongs_to_the_directory_above_its_rules_from_which_it_was_star
         choose_gateway()
 
 
-def test_the_home_directory_is_no_project_for_its_subdirectories(
-    add_world: AddWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_home_directory_is_no_project_for_its_subdirectories(add_world, monkeypatch):
     add_world("..", OWN)
     monkeypatch.setenv("HOME", str(Path.cwd().parent))
     assert choose_gateway() == (DEFAULT_GATEWAY, "")
 
 
 @pytest.mark.parametrize(("gateway", "error", "text"), [(OWN, AgentWorldError, OWN), ("", NotAvailable, "is stopped")])
-async def test_agents_choose_like_commands(
-    add_world: AddWorld, gateway: str, error: type[Exception], text: str
-) -> None:
+async def test_agents_choose_like_commands(add_world, gateway, error, text):
     add_world("../copy", DEFAULT_GATEWAY)
     add_world(".", gateway)
     with pytest.raises(error, match=text):
         await connect(agent="ada").__aenter__()
 
 
-async def test_dev_names_the_world_of_a_renamed_project_while_another_project_runs(add_world: AddWorld) -> None:
+async def test_dev_names_the_world_of_a_renamed_project_while_another_project_runs(add_world):
     old = add_world("../old")
     os.rmdir("../old")
     add_world("../copy", DEFAULT_GATEWAY)
@@ -143,9 +133,7 @@ async def test_dev_names_the_world_of_a_renamed_project_while_another_project_ru
 
 
 @pytest.mark.parametrize("selected_by", ["variable", "directory"])
-def test_commands_for_a_copy_never_reach_its_original(
-    add_world: AddWorld, base: Path, monkeypatch: pytest.MonkeyPatch, selected_by: str
-) -> None:
+def test_commands_for_a_copy_never_reach_its_original(add_world, base, monkeypatch, selected_by):
     add_world(".", DEFAULT_GATEWAY, base / "shop")
     running, stopped = add_world("../drill", OWN, base / "running"), add_world("../drill", folder=base / "stopped")
     for copy, expected in ((running, f"connect to {OWN}"), (stopped, "is not running")):

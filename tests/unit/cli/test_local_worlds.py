@@ -1,7 +1,5 @@
 """Choosing a local world from defaults, and the commands ``init``, ``list`` and ``reset`` on stopped worlds."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import json
@@ -10,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli import local_worlds
@@ -69,14 +66,12 @@ def names(choice: WorldChoice) -> list[str]:
 
 
 class TestWorldChoice:
-    def test_minimal_world_is_chosen_if_no_world_exists(self, base: Path) -> None:
+    def test_minimal_world_is_chosen_if_no_world_exists(self, base):
         choice = choose_world(None, [], None)
         assert (choice.folder, names(choice)) == (base / "aurora", ["aurora", "aurora-0-signing"])
 
     @pytest.mark.parametrize("text", ["", '{"format": 2, "manifests": []}', None], ids=["empty", "newer", "missing"])
-    def test_world_with_unreadable_manifests_is_not_replaced_by_a_minimal_one(
-        self, base: Path, text: str | None
-    ) -> None:
+    def test_world_with_unreadable_manifests_is_not_replaced_by_a_minimal_one(self, base, text):
         home = create_world_dir(base / "aurora")
         path = home.folder / "world.json"
         path.unlink() if text is None else path.write_text(text)
@@ -88,7 +83,7 @@ class TestWorldChoice:
             assert choice == WorldChoice(base / "aurora"), "a small world in its place would take validators out"
         assert "aurora" in invoke("list").stdout
 
-    def test_only_world_is_chosen_and_several_worlds_need_a_name(self, base: Path) -> None:
+    def test_only_world_is_chosen_and_several_worlds_need_a_name(self, base):
         create_world_dir(base / "borealis", "borealis")
         assert choose_world(None, [], None) == WorldChoice(base / "borealis")
         create_world_dir(base / "aurora")
@@ -101,9 +96,7 @@ class TestWorldChoice:
         with pytest.raises(AgentWorldError, match=r"agentworld up -f 'my world\.yaml'"):
             choose_world("my world.yaml", [], None)
 
-    def test_apply_defaults_to_the_manifest_in_the_current_directory(
-        self, base: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_apply_defaults_to_the_manifest_in_the_current_directory(self, base, text_snapshot):
         Path("world.yaml").write_text("scene: a file of another program")
         refused = invoke("apply")
         assert (refused.exit_code, "world.yaml" in refused.stderr) == (FAILED, True)
@@ -112,23 +105,21 @@ class TestWorldChoice:
         invoke("init", "mars")
         assert "agentworld/mars" in invoke("apply").stderr, "it looks for the supervisor of that world"
 
-    def test_supervisor_exit_reason_is_reported_as_one_error(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_supervisor_exit_reason_is_reported_as_one_error(self, tmp_path, text_snapshot):
         (tmp_path / "out").write_text("error (invalid_field) --port: is taken by another program\n")
         error = str(_exit_error(tmp_path / "out"))
         assert "--port: is taken" in error
         assert "invalid_field" not in error
         assert error == text_snapshot
 
-    def test_observe_command_is_suggested_once_the_world_has_nodes(self, base: Path) -> None:
+    def test_observe_command_is_suggested_once_the_world_has_nodes(self, base):
         state = WorldState(world="aurora", world_id="aurora", genesis_hash="ab", gateway="", data=str(base / "aurora"))
         assert observe_command(state) == ""
         peers = create_world_dir(base / "aurora").peers_file
         peers.write_text('[{"node_id": "aurora-0", "peer_id": "12D", "addresses": ["127.0.0.1:7"], "roles": []}]')
         assert observe_command(state).endswith("--world aurora --genesis-hash ab --peer 127.0.0.1:7")
 
-    def test_manifest_in_the_current_directory_takes_precedence_over_an_existing_world(self, base: Path) -> None:
+    def test_manifest_in_the_current_directory_takes_precedence_over_an_existing_world(self, base):
         create_world_dir(base / "borealis", "borealis")
         Path("world.yaml").write_text("scene: a file of another program")
         assert choose_world(None, [], None).folder == base / "borealis"
@@ -138,9 +129,7 @@ class TestWorldChoice:
         assert (choice.folder, names(choice)) == (base / "mars", ["mars", "mars-0-signing"])
         assert choose_world(None, [], base / "borealis").files == (), "a folder that is named is left as it is"
 
-    def test_world_name_takes_precedence_over_the_environment(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_world_name_takes_precedence_over_the_environment(self, base, monkeypatch, text_snapshot):
         create_world_dir(base / "aurora")
         monkeypatch.setenv(DATA_VARIABLE, "/elsewhere")
         assert choose_world("aurora", [], Path("/elsewhere")).folder == base / "aurora"
@@ -148,7 +137,7 @@ class TestWorldChoice:
             choose_world("aurora", [], Path("/somewhere"))
         assert str(caught.value) == text_snapshot
 
-    def test_world_of_another_project_is_detected(self, base: Path, tmp_path: Path) -> None:
+    def test_world_of_another_project_is_detected(self, base, tmp_path):
         invoke("init")
         first = choose_world(None, [], None)
         create_world_dir(first.folder)
@@ -168,9 +157,7 @@ class TestWorldChoice:
             "the first project is gone, so it was moved"
         )
 
-    def test_next_steps_for_another_terminal_export_the_virtualenv_path(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-    ) -> None:
+    def test_next_steps_for_another_terminal_export_the_virtualenv_path(self, base, monkeypatch, tmp_path):
         monkeypatch.setenv("PATH", str(tmp_path))
         (tmp_path / "agentworld").touch(mode=0o700)
         data = str(base / "aurora")
@@ -181,7 +168,7 @@ class TestWorldChoice:
         monkeypatch.delenv("VIRTUAL_ENV")
         assert next_steps(state, new=False, elsewhere=True)[0] == "agentworld status"
 
-    def test_next_steps_with_tickets_print_them_and_take_no_name_of_a_player(self, base: Path) -> None:
+    def test_next_steps_with_tickets_print_them_and_take_no_name_of_a_player(self, base):
         data, access = base / ".dev" / "guess", {"players": {}}
         state = WorldState(world="guess", world_id="guess", genesis_hash="", gateway="", data=str(data), access=access)
         steps = next_steps(state, new=True, elsewhere=False)
@@ -194,8 +181,8 @@ class TestWorldChoice:
         ids=["starting", "stopped"],
     )
     def test_unreachable_local_gateway_is_explained_as_starting_or_stopped(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch, running: bool, told: str, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, base, monkeypatch, running, told, text_snapshot
+    ):
         world = LocalWorld("aurora", base / "aurora", running, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         error = GatewayUnreachable("no answer from http://127.0.0.1:8080: nothing runs there")
@@ -203,9 +190,7 @@ class TestWorldChoice:
         assert told in str(error)
         assert str(error) == text_snapshot
 
-    def test_unreachable_local_port_is_attributed_to_its_gateway_or_node(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_unreachable_local_port_is_attributed_to_its_gateway_or_node(self, base, monkeypatch, text_snapshot):
         world = LocalWorld("aurora", base / "aurora", True, "http://127.0.0.1:8080")
         monkeypatch.setattr(local_worlds, "local_worlds", lambda: [world])
         folder = world.folder / "nodes" / "aurora-1"
@@ -222,9 +207,7 @@ class TestWorldChoice:
             assert told in str(error)
             assert str(error) == text_snapshot
 
-    def test_status_shows_supervisor_problems_when_the_gateway_is_unreachable(
-        self, base: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_status_shows_supervisor_problems_when_the_gateway_is_unreachable(self, base, monkeypatch):
         async def silent(_client: GatewayClient) -> dict[str, Any]:
             raise GatewayUnreachable("no answer")
 
@@ -238,7 +221,7 @@ class TestWorldChoice:
         assert (result.exit_code, "no answer" in result.stderr) == (NO_ANSWER, True)
         assert "the log is damaged" in result.stdout
 
-    def test_minimal_world_belongs_to_the_project_in_which_it_was_started(self, base: Path, tmp_path: Path) -> None:
+    def test_minimal_world_belongs_to_the_project_in_which_it_was_started(self, base, tmp_path):
         first = choose_world(None, [], None)
         create_world_dir(first.folder)
         record_world(first.folder, first.project)
@@ -250,9 +233,7 @@ class TestWorldChoice:
         assert conflicting_project(choose_world(None, [second], None)) == str(Path.cwd())
 
     @pytest.mark.parametrize("block_file", ["log/0.wal", "world.sqlite"])
-    def test_node_data_directory_is_refused_as_a_world_directory(
-        self, base: Path, tmp_path: Path, block_file: str, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_node_data_directory_is_refused_as_a_world_directory(self, base, tmp_path, block_file, text_snapshot):
         (tmp_path / "restored" / block_file).parent.mkdir(parents=True)
         (tmp_path / "restored" / block_file).touch()
         with pytest.raises(AgentWorldError, match="`agentworld verify ") as caught:
@@ -261,7 +242,7 @@ class TestWorldChoice:
 
 
 class TestInitListAndReset:
-    def test_init_does_not_overwrite_manifests(self, base: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_init_does_not_overwrite_manifests(self, base, text_snapshot):
         assert invoke("init").exit_code == 0
         written = Path("world.yaml").read_text()
         again = invoke("init", "mars")
@@ -270,7 +251,7 @@ class TestInitListAndReset:
         assert again.stderr == text_snapshot
         assert "is not an id" in invoke("init", "My World").stderr
 
-    def test_init_leaves_no_partial_file_on_a_full_disk(self, base: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_init_leaves_no_partial_file_on_a_full_disk(self, base, monkeypatch):
         def full(_descriptor: int) -> None:
             raise OSError(errno.ENOSPC, "No space left on device")
 
@@ -279,9 +260,7 @@ class TestInitListAndReset:
         assert (refused.exit_code, list(Path.cwd().iterdir())) == (FAILED, [])
         assert "No space left on device" in refused.stderr
 
-    def test_list_includes_worlds_outside_the_default_directory(
-        self, base: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_list_includes_worlds_outside_the_default_directory(self, base, tmp_path, text_snapshot):
         empty = invoke("list").stdout
         assert "`agentworld up`" in empty
         assert empty == text_snapshot
@@ -300,7 +279,7 @@ class TestInitListAndReset:
             only_running_world_dir()
         assert str(caught.value) == text_snapshot
 
-    def test_reset_asks_for_confirmation_and_keeps_manifests_and_unrelated_files(self, base: Path) -> None:
+    def test_reset_asks_for_confirmation_and_keeps_manifests_and_unrelated_files(self, base):
         home = create_world_dir(base / "aurora")
         (home.folder / "notes.txt").write_text("mine")
         shutil.copytree(home.folder / "keys", home.folder / "keys-old")
@@ -316,7 +295,7 @@ class TestInitListAndReset:
         assert "notes.txt" in done.stdout
         assert "agentworld up aurora" in done.stdout
 
-    def test_reset_refuses_a_directory_that_is_not_a_world(self, base: Path, tmp_path: Path) -> None:
+    def test_reset_refuses_a_directory_that_is_not_a_world(self, base, tmp_path):
         for folder, text in ((tmp_path / "home", None), (tmp_path / "game", '{"kind": "World"}')):
             folder.mkdir()
             keys.save(keys.generate(), folder / "keys" / "mine.pem")
@@ -325,7 +304,7 @@ class TestInitListAndReset:
             result = invoke("reset", "--yes", "--data", folder)
             assert (result.exit_code, (folder / "keys" / "mine.pem").exists()) == (FAILED, True)
 
-    def test_reset_does_not_delete_the_world_of_another_project_unless_named(self, base: Path) -> None:
+    def test_reset_does_not_delete_the_world_of_another_project_unless_named(self, base):
         home = create_world_dir(base / "aurora")
         invoke("init")
         result = invoke("reset", "--yes")
@@ -335,7 +314,7 @@ class TestInitListAndReset:
 
 
 class TestNamesAndRemedies:
-    def test_a_listed_name_selects_its_world_wherever_that_is_stored(self, base: Path, tmp_path: Path) -> None:
+    def test_a_listed_name_selects_its_world_wherever_that_is_stored(self, base, tmp_path):
         first, second = base / ".dev" / "lake-1", tmp_path / "elsewhere"
         record_world(create_world_dir(first, "lake").folder, "/projects/first")
         assert choose_world("lake", [], None).folder == first
@@ -363,13 +342,13 @@ class TestNamesAndRemedies:
             ("logs", "nodes/*/log"),
         ],
     )
-    def test_a_wrong_guess_is_pointed_to_the_right_command(self, base: Path, command: str, remedy: str) -> None:
+    def test_a_wrong_guess_is_pointed_to_the_right_command(self, base, command, remedy):
         Path("lake.py").write_text("def rule(state):\n    return {'a': 1}\n")
         invoke("init")
         result = invoke(*command.split())
         assert (bool(result.exit_code), remedy in " ".join(result.stderr.split())) == (True, True), result.stderr
 
-    def test_dev_names_the_variable_that_moves_an_unusable_data_directory(self, base: Path) -> None:
+    def test_dev_names_the_variable_that_moves_an_unusable_data_directory(self, base):
         Path("lake.py").write_text("")
         base.parent.write_text("a file in place of a directory")
         message = invoke("dev", "lake.py").stderr

@@ -1,16 +1,12 @@
 """The summary of a node's revocation comparison in the CLI's status output."""
 
-from __future__ import annotations
-
-from syrupy.assertion import SnapshotAssertion
-
 from agentworld_cli.node_status import describe_revocation_sync
 from agentworld_client.nodes.status import MemberRevocations, Reconciliation
 
 NOON = 1_767_268_800_000
 
 
-def test_member_that_is_not_in_sync_is_listed_with_its_state_and_time(text_snapshot: SnapshotAssertion) -> None:
+def test_member_that_is_not_in_sync_is_listed_with_its_state_and_time(text_snapshot):
     same, other = (MemberRevocations(node_id=name, state="in_sync", since_ms=NOON) for name in ("v1", "v2"))
     assert describe_revocation_sync(Reconciliation()) == "not compared by this node"
     agreed = describe_revocation_sync(Reconciliation(compared_ms=NOON, members=(same, other)))

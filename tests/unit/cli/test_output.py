@@ -1,5 +1,3 @@
-from __future__ import annotations
-
 import io
 import re
 import subprocess
@@ -20,7 +18,7 @@ from agentworld_core.text_pairs import shorten_pair
 pytestmark = pytest.mark.quick
 
 
-def test_values_are_not_wrapped_or_truncated_in_a_narrow_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_are_not_wrapped_or_truncated_in_a_narrow_terminal(monkeypatch):
     written = io.StringIO()
     narrow = Console(file=written, width=20, soft_wrap=True, force_terminal=True, color_system=None)
     monkeypatch.setattr(output, "console", narrow)
@@ -36,7 +34,7 @@ def test_values_are_not_wrapped_or_truncated_in_a_narrow_terminal(monkeypatch: p
 
 
 @pytest.mark.slow
-def test_long_cell_does_not_widen_its_column() -> None:
+def test_long_cell_does_not_widen_its_column():
     rows = output.rows_text(["Key", "What", "Height"], [["a", "x" * 400, 1], ["b", "moved", 2]]).plain.splitlines()
     assert rows == ["Key  What   Height", f"a    {'x' * 400}  1", "b    moved  2"]
 
@@ -88,26 +86,26 @@ PRINTERS: dict[str, Callable[[str], object]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("printer", PRINTERS)
-def test_text_for_pasting_is_printed_exactly(screen: io.StringIO, printer: str) -> None:
+def test_text_for_pasting_is_printed_exactly(screen, printer):
     for text in EXACT_TEXTS:
         PRINTERS[printer](text)
         assert text in STYLE_CODES.sub("", screen.getvalue())
 
 
-def test_the_remedy_of_an_error_is_printed_exactly(screen: io.StringIO) -> None:
+def test_the_remedy_of_an_error_is_printed_exactly(screen):
     for text in (text for text in EXACT_TEXTS if "#token=" not in text):
         output.print_error(AgentWorldError("failed", remedy=text), Output.table)
         assert text in STYLE_CODES.sub("", screen.getvalue())
 
 
 @pytest.mark.parametrize("screen", [40], indirect=True)
-def test_a_live_view_erases_every_row_that_the_terminal_has_wrapped(screen: io.StringIO) -> None:
+def test_a_live_view_erases_every_row_that_the_terminal_has_wrapped(screen):
     show_live(f"{'a' * 81}\n\n{'b' * 40}\nc", "next")
     assert f"{'a' * 81}\n\n{'b' * 40}\nc" in STYLE_CODES.sub("", screen.getvalue())
     assert screen.getvalue().count("\x1b[1A") == 5
 
 
-def test_no_command_goes_around_the_consoles() -> None:
+def test_no_command_goes_around_the_consoles():
     """rich's other renderables wrap or truncate, and its markup would now be printed as it is."""
     allowed = {
         "output.py": {"rich.console"},
@@ -121,7 +119,7 @@ def test_no_command_goes_around_the_consoles() -> None:
         assert not re.findall(r"\[/\]|from_markup|(?:markup|emoji|highlight)=True|soft_wrap=False", source), path
 
 
-def test_a_line_break_in_a_key_forges_no_row(screen: io.StringIO) -> None:
+def test_a_line_break_in_a_key_forges_no_row(screen):
     output.print_rows(["Key\n", "Value"], [["a\nadmin", 1], [Text("b\r\n\tc"), 2]])
     output.print_pairs("row/a\nb", [("c\nheight", "d\u2028e")])
     assert [line.split() for line in STYLE_CODES.sub("", screen.getvalue()).splitlines()] == [
@@ -134,7 +132,7 @@ def test_a_line_break_in_a_key_forges_no_row(screen: io.StringIO) -> None:
 
 
 @pytest.mark.parametrize("key", ["a\nb", "it's\ta\\n", "\x1b[2Jé0", "\u202eab", "$HOME `x` 'y'", ""])
-def test_a_suggested_command_passes_the_real_key(key: str) -> None:
+def test_a_suggested_command_passes_the_real_key(key):
     command = format_command("--after", key)
     assert command.isprintable()
     script = f'agentworld() {{ printf %s "$2"; }}; {command}'
@@ -142,7 +140,7 @@ def test_a_suggested_command_passes_the_real_key(key: str) -> None:
 
 
 @pytest.mark.parametrize("word", ["0123456789abcdef" * 4, EXACT_TEXTS[0], "https://a.example:8443/invite/x-y_z/"])
-def test_a_shortened_value_has_a_hash_or_link_whole_or_not_at_all(word: str) -> None:
+def test_a_shortened_value_has_a_hash_or_link_whole_or_not_at_all(word):
     for padding in range(60):
         start = "- " * padding
         one, other = f"{start}{word} one {'and more ' * 20}", f"{start}{word} other {'and more ' * 20}"

@@ -1,7 +1,5 @@
 """The choice between the owner's access and a client's access to a local world."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 
@@ -27,9 +25,7 @@ def choose(source: str, **params: object) -> dict[str, object]:
 
 
 @pytest.mark.real_time
-async def test_only_the_owner_of_a_running_world_is_sent_to_its_internal_port(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_only_the_owner_of_a_running_world_is_sent_to_its_internal_port(tmp_path, monkeypatch):
     monkeypatch.setenv("AGENTWORLD_DATA", str(tmp_path))
     monkeypatch.setattr(owner_access, "LOOKUP_SECONDS", 1e-9)
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 0, "access": {}})))
@@ -55,9 +51,7 @@ async def test_only_the_owner_of_a_running_world_is_sent_to_its_internal_port(
 
 
 @pytest.mark.real_time
-async def test_the_address_and_the_link_of_a_default_world_make_its_owner(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_address_and_the_link_of_a_default_world_make_its_owner(tmp_path, monkeypatch):
     monkeypatch.setenv("AGENTWORLD_DATA", str(tmp_path))
     monkeypatch.setattr(owner_access, "LOOKUP_SECONDS", 1e-9)
     machine, lock = OneMachine(tmp_path, declared(world(1))), SupervisorLock(tmp_path)
@@ -74,7 +68,7 @@ async def test_the_address_and_the_link_of_a_default_world_make_its_owner(
         lock.release()
 
 
-def test_a_token_holder_reaches_the_default_gateway_with_its_scheme(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_holder_reaches_the_default_gateway_with_its_scheme(monkeypatch):
     secure = "https://127.0.0.1:8080"
     monkeypatch.setenv("AGENTWORLD_TOKEN", "a-token-of-the-user")
     monkeypatch.setattr(owner_access, "local_worlds", lambda: [LocalWorld("aurora", Path(), True, secure)])

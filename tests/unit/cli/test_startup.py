@@ -1,7 +1,5 @@
 """CLI startup and exit: lazy imports, the command registry, interrupts and unusable output streams."""
 
-from __future__ import annotations
-
 import functools
 import importlib
 import os
@@ -42,18 +40,18 @@ python = functools.partial(run, sys.executable)
 @pytest.mark.parametrize(
     "words", few_of([("dev", "--help"), ("module", "build", "-h"), ("--help",), ("version",), ("--version",)])
 )
-def test_help_and_version_import_no_heavy_dependencies(words: tuple[str, ...]) -> None:
+def test_help_and_version_import_no_heavy_dependencies(words):
     result = python("-c", SHOW_IMPORTS, *words)
     assert (result.returncode, result.stderr.strip()) == (0, "imported:")
     assert "agentworld" in result.stdout
 
 
-def test_submit_does_not_import_node_dependencies() -> None:
+def test_submit_does_not_import_node_dependencies():
     result = python("-c", "import agentworld_cli.commands.submit, sys; print(*sys.modules)")
     assert not {"yaml", "agentworld_core.planning.topology", "wasmtime", "libp2p"} & set(result.stdout.split())
 
 
-def test_a_short_command_imports_only_what_it_uses(tmp_path: Path) -> None:
+def test_a_short_command_imports_only_what_it_uses(tmp_path):
     result = python("-c", SHOW_IMPORTS, "keys", "generate", str(tmp_path / "ada.pem"))
     assert not {"aiohttp", "asyncio", "libp2p", "wasmtime", "yaml"} & set(result.stderr.split())
     assert result.returncode == 0
@@ -70,9 +68,7 @@ def test_a_short_command_imports_only_what_it_uses(tmp_path: Path) -> None:
         (["node", "--config", "node.json", "--roles", "storage"], "", None),
     ],
 )
-def test_node_bypasses_the_argument_parser_if_only_config_is_given(
-    words: list[str], drain: str, seconds: int | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_node_bypasses_the_argument_parser_if_only_config_is_given(words, drain, seconds, monkeypatch):
     started: list[Any] = []
     monkeypatch.setenv("AGENTWORLD_DRAIN_SECONDS", drain)
     monkeypatch.setattr(foreground, "run_node", lambda path, drain_seconds, **_: started.append((path, drain_seconds)))
@@ -85,7 +81,7 @@ def test_node_bypasses_the_argument_parser_if_only_config_is_given(
 
 
 @pytest.mark.parametrize(("path", "port"), [("access.json", "9000"), ("", "9000"), ("access.json", "0")])
-def test_the_fast_path_never_drops_an_access_file(path: str, port: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fast_path_never_drops_an_access_file(path, port, monkeypatch):
     started: list[Any] = []
     monkeypatch.setattr(foreground, "run_node", lambda _config, **options: started.append(options))
     words = ["node", "--config", "node.json", "--access-file", path, "--internal-port", port]
@@ -112,11 +108,11 @@ print(memory_mib(os.getpid(), "RssAnon") - before)
 """
 
 
-def test_tuned_malloc_returns_the_memory_of_large_objects_between_small_ones() -> None:
+def test_tuned_malloc_returns_the_memory_of_large_objects_between_small_ones():
     assert float(python("-c", LARGE_AND_SMALL, cwd=ROOT).stdout) < 16
 
 
-def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
+def test_registry_lists_every_command_and_loads_its_subcommands():
     for name in MODULES.values():
         importlib.import_module(name)
     groups = [str(group.name) for group in app.registered_groups]
@@ -126,7 +122,7 @@ def test_registry_lists_every_command_and_loads_its_subcommands() -> None:
 
 
 @pytest.mark.parametrize(("module", "extra"), [("agentworld_node", "node"), ("agentworld_operator", "operator")])
-def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str, extra: str) -> None:
+def test_missing_dependencies_are_reported_with_the_extra_to_install(module, extra):
     result = python("-S", "-m", module, "--help")  # -S: without installed packages
     assert result.returncode == 1
     assert re.search(rf'checkout of agent-world: .*pip install .*"\.\[{extra}\]"', result.stderr), result.stderr
@@ -134,7 +130,7 @@ def test_missing_dependencies_are_reported_with_the_extra_to_install(module: str
 
 
 @pytest.mark.parametrize("module", few_of(["agentworld_cli.commands.verify", "agentworld_util.extras", "typer"]))
-def test_ctrl_c_during_imports_exits_silently_with_130(module: str) -> None:
+def test_ctrl_c_during_imports_exits_silently_with_130(module):
     press = f"""
 import sys
 from agentworld_cli import main
@@ -150,7 +146,7 @@ main()
     assert (result.returncode, result.stdout, result.stderr) == (130, "", "")
 
 
-def test_interpreter_shutdown_cannot_change_the_exit_code_after_importing_obstore() -> None:
+def test_interpreter_shutdown_cannot_change_the_exit_code_after_importing_obstore():
     # The atexit handler simulates an obstore thread that aborts during interpreter shutdown.
     aborting = """
 import atexit, os, sys
@@ -165,7 +161,7 @@ main()
     assert python("-c", aborting, "node", "--config", "nowhere").returncode == 1
 
 
-def test_a_command_exits_without_collecting_its_objects() -> None:
+def test_a_command_exits_without_collecting_its_objects():
     program = """
 import atexit, gc
 from agentworld_cli import main
@@ -175,7 +171,7 @@ main()
     assert python("-c", program, "--help").stdout.endswith("main is collected: False\n")
 
 
-def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) -> None:
+def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path):
     folder = tmp_path / "Grüße"
     folder.mkdir()
     result = python("-m", "agentworld_node", "init", cwd=folder, PYTHONIOENCODING="ascii")
@@ -194,7 +190,7 @@ def test_characters_that_the_terminal_cannot_encode_are_escaped(tmp_path: Path) 
         ("list >&- 2>&-", 0),
     ],
 )
-def test_closed_or_full_stdout_causes_no_traceback(tmp_path: Path, words: str, code: int) -> None:
+def test_closed_or_full_stdout_causes_no_traceback(tmp_path, words, code):
     command = f'exec "$0" -m agentworld_node {words}'
     result = run("sh", "-c", command, sys.executable, XDG_DATA_HOME=str(tmp_path))
     assert (result.returncode, "Traceback" in result.stderr) == (code, False), result.stderr

@@ -1,7 +1,5 @@
 """The token of the environment goes to a command's gateway, and to no second address."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Iterator
 from importlib import import_module
@@ -91,9 +89,7 @@ def inputs(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.usefixtures("inputs")
 @pytest.mark.parametrize("has_variable", [True, False], ids=["variable", "option"])
 @pytest.mark.parametrize(("path", "command", "parameter"), [*list_second_addresses(load_commands())])
-async def test_a_second_address_gets_only_the_token_of_its_link(
-    path: list[str], command: Any, parameter: Any, has_variable: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_second_address_gets_only_the_token_of_its_link(path, command, parameter, has_variable, monkeypatch):
     placeholders = ["1" for each in command.params if each.required and each.param_type_name == "argument"]
     words = [*path, *REQUIRED_WORDS.get(" ".join([*path, parameter.name]), placeholders)]
     async with scripted(ask_for_token) as own, scripted(ask_for_token) as other:
@@ -109,7 +105,7 @@ async def test_a_second_address_gets_only_the_token_of_its_link(
 
 
 @pytest.mark.parametrize("user", ["", "ada:secret@"])
-async def test_a_second_address_is_not_said_to_need_the_variable(user: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_second_address_is_not_said_to_need_the_variable(user, monkeypatch):
     monkeypatch.delenv("AGENTWORLD_TOKEN")
     World().export("world.tar")
     async with scripted(ask_for_token) as other:
@@ -118,7 +114,7 @@ async def test_a_second_address_is_not_said_to_need_the_variable(user: str, monk
     assert "AGENTWORLD_TOKEN" not in shown
 
 
-async def test_the_token_belongs_to_the_variable_and_otherwise_to_the_option(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_token_belongs_to_the_variable_and_otherwise_to_the_option(monkeypatch):
     async with scripted(ask_for_token) as own, scripted(ask_for_token) as other:
         await invoke("status", "--gateway", own.url)
         monkeypatch.setenv("AGENTWORLD_GATEWAY", own.url)

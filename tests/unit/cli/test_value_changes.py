@@ -1,9 +1,5 @@
 """A change of a value is shown by its paths, and its two sides never look the same."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from agentworld_cli.value_changes import describe_change
@@ -31,5 +27,5 @@ LONG = list(range(100))
         ("x" * 99 + "a", "x" * 99 + "b", '…xxxxxxxxxxxxa" → …xxxxxxxxxxxxb"'),
     ],
 )
-def test_only_the_difference_is_shown(before: Any, after: Any, expected: str) -> None:
+def test_only_the_difference_is_shown(before, after, expected):
     assert list(describe_change("", before, after, limit=40)) == [expected]

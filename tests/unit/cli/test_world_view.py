@@ -1,7 +1,5 @@
 """The text that the CLI shows for a local world."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 

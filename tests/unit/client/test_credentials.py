@@ -1,9 +1,6 @@
 """The token and the CA of a client: their sources, their rotation, and the handling of denied requests."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -51,28 +48,26 @@ def chosen(url: str = URL, **arguments: Any) -> Credentials:
     "text",
     [f"{NEW}\r\n", f"\ufeff{NEW}", f"Bearer {NEW}", f'"{NEW}"', f"'Authorization: bearer  {NEW}'", f'Bearer "{NEW}"\n'],
 )
-def test_a_pasted_token_is_accepted(text: str, tmp_path: Path) -> None:
+def test_a_pasted_token_is_accepted(text, tmp_path):
     (tmp_path / "token").write_text(text)
     assert chosen(token=text).token == chosen(token_file=tmp_path / "token").token == NEW
 
 
-def test_a_player_token_may_be_long(tmp_path: Path) -> None:
+def test_a_player_token_may_be_long(tmp_path):
     token = "x" * 8000
     (tmp_path / "token").write_text(token)
     assert chosen(token=token).token == chosen(token_file=tmp_path / "token").token == token
 
 
 @pytest.mark.parametrize("text", ["too-short", f"{NEW} {OLD}", f"{NEW}\n{OLD}", f"{NEW}é", "x" * 8001, "Bearer "])
-def test_a_malformed_token_is_rejected_without_being_repeated(text: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_malformed_token_is_rejected_without_being_repeated(text, monkeypatch):
     monkeypatch.setenv("AGENTWORLD_TOKEN", text)
     with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN: is not a valid token") as caught:
         chosen()
     assert text[:9] not in str(caught.value)
 
 
-def test_arguments_precede_registered_credentials_and_the_environment(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_arguments_precede_registered_credentials_and_the_environment(tmp_path, monkeypatch):
     monkeypatch.setattr(credentials, "_credentials_by_url", {})
     (tmp_path / "ca.crt").write_text(Authority().pem)
     monkeypatch.setenv("AGENTWORLD_CA_FILE", str(tmp_path / "ca.crt"))
@@ -90,7 +85,7 @@ def test_arguments_precede_registered_credentials_and_the_environment(
         chosen(credentials=registered, token=NEW)
 
 
-def test_a_share_link_and_a_password_do_not_get_the_token_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_share_link_and_a_password_do_not_get_the_token_of_the_environment(monkeypatch):
     monkeypatch.setenv("AGENTWORLD_TOKEN", NEW)
     assert chosen(f"{URL}/invite/secret").token == chosen("https://ada:pw@aurora.example").token == ""
     with pytest.raises(InvalidField, match="cannot be combined with USER:PASSWORD"):
@@ -98,7 +93,7 @@ def test_a_share_link_and_a_password_do_not_get_the_token_of_the_environment(mon
 
 
 @pytest.mark.parametrize("ending", ["/#token={}", "#token={}", "/#300&token={}", "/invite/secret#token={}&45-300"])
-async def test_the_token_of_a_link_is_sent_and_never_shown(ending: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_token_of_a_link_is_sent_and_never_shown(ending, monkeypatch):
     monkeypatch.setenv("AGENTWORLD_TOKEN", OLD)
     async with scripted(OK) as gateway, GatewayClient(link := gateway.url + ending.format(NEW)) as client:
         await client.status()
@@ -108,7 +103,7 @@ async def test_the_token_of_a_link_is_sent_and_never_shown(ending: str, monkeypa
 
 
 @pytest.mark.parametrize("ending", ["#token={}.", "#token={}).", "#token%3D{}", "%23token%3d{}", "%23token={}"])
-def test_a_ticket_survives_the_punctuation_and_the_escapes_of_a_chat(ending: str) -> None:
+def test_a_ticket_survives_the_punctuation_and_the_escapes_of_a_chat(ending):
     ticket = "eyJhbGciOiJFZERTQSJ9.eyJzdWIiOiJhZGEifQ.c2lnbmF0dXJl-_"
     assert split_link(link := f"{URL}/{ending.format(ticket)}") == (f"{URL}/", ticket)
     assert ticket not in redact_urls(link)
@@ -118,15 +113,13 @@ def test_a_ticket_survives_the_punctuation_and_the_escapes_of_a_chat(ending: str
 @pytest.mark.parametrize(
     "link", [f"{URL}/#token={NEW}%20x", f"{URL}/#token={NEW},{URL}/#token={OLD}", f"ftp://host/#token={NEW}"]
 )
-def test_an_unusable_link_is_rejected_without_its_token(link: str) -> None:
+def test_an_unusable_link_is_rejected_without_its_token(link):
     with pytest.raises(InvalidField, match="gateway") as caught:
         GatewayClient(link)
     assert NEW not in str(caught.value)
 
 
-async def test_a_poll_that_is_cut_after_a_long_wait_is_repeated_with_the_renewed_token(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_poll_that_is_cut_after_a_long_wait_is_repeated_with_the_renewed_token(tmp_path, monkeypatch):
     path, loop = tmp_path / "token", asyncio.get_running_loop()
     path.write_text(OLD)
 
@@ -146,9 +139,7 @@ async def test_a_poll_that_is_cut_after_a_long_wait_is_repeated_with_the_renewed
     ("content", "problem"),
     [(None, "cannot read .*ca.crt: No such file"), (b"hello", "contains no certificate"), (b"0\x82\xff", "not in PEM")],
 )
-def test_an_unusable_ca_file_matters_only_for_https(
-    content: bytes | None, problem: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_unusable_ca_file_matters_only_for_https(content, problem, tmp_path, monkeypatch):
     if content is not None:
         (tmp_path / "ca.crt").write_bytes(content)
     monkeypatch.setenv("AGENTWORLD_CA_FILE", str(tmp_path / "ca.crt"))
@@ -157,13 +148,13 @@ def test_an_unusable_ca_file_matters_only_for_https(
         chosen()
 
 
-def test_a_token_in_place_of_a_path_is_not_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_token_in_place_of_a_path_is_not_repeated(monkeypatch):
     monkeypatch.setenv("AGENTWORLD_TOKEN_FILE", NEW)
     with pytest.raises(InvalidField, match="AGENTWORLD_TOKEN_FILE: cannot read the file"):
         chosen()
 
 
-def test_a_watched_file_keeps_its_last_valid_content(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_a_watched_file_keeps_its_last_valid_content(tmp_path, caplog):
     path = tmp_path / "token"
     path.write_text(OLD)
     file = CredentialFile(path, lambda data, _: data.decode(), field="token_file", now=0)
@@ -175,7 +166,7 @@ def test_a_watched_file_keeps_its_last_valid_content(tmp_path: Path, caplog: pyt
     assert [file.previous_content(4), file.previous_content(3 + PREVIOUS_TOKEN_SECONDS)] == [OLD, NEW]
 
 
-def test_a_token_without_encryption_causes_one_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_token_without_encryption_causes_one_warning(caplog):
     for url in ("http://localhost:1", "http://[::1]:1", URL, "http://warned.example", "http://warned.example"):
         chosen(url, token=NEW)
     chosen("http://anonymous.example")
@@ -184,9 +175,7 @@ def test_a_token_without_encryption_causes_one_warning(caplog: pytest.LogCapture
     assert "http://warned.example without encryption" in message
 
 
-async def test_a_401_tries_the_new_and_then_the_previous_token_of_the_file(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_401_tries_the_new_and_then_the_previous_token_of_the_file(tmp_path, monkeypatch):
     monkeypatch.setattr(credential_lookup, "RELOAD_SECONDS", 3600)
     path = tmp_path / "token"
     path.write_text(OLD)
@@ -202,7 +191,7 @@ async def test_a_401_tries_the_new_and_then_the_previous_token_of_the_file(
     assert gateway.authorizations == [f"Bearer {token}" for token in (OLD, NEW, NEW, OLD, NEW, OLD, NEW)]
 
 
-async def test_a_token_does_not_follow_a_redirect_to_another_origin() -> None:
+async def test_a_token_does_not_follow_a_redirect_to_another_origin():
     async with scripted(MISSING) as other:
 
         async def redirect(request: web.Request) -> web.Response:
@@ -215,7 +204,7 @@ async def test_a_token_does_not_follow_a_redirect_to_another_origin() -> None:
 
 
 @pytest.mark.parametrize("status", [401, 403])
-async def test_the_denial_of_a_proxy_names_the_credentials_and_is_not_retried(status: int) -> None:
+async def test_the_denial_of_a_proxy_names_the_credentials_and_is_not_retried(status):
     page = web.Response(status=status, text="<html>no</html>", content_type="text/html")
     async with (
         scripted(page, worlds=[encode(Chain().genesis)]) as gateway,
@@ -228,13 +217,13 @@ async def test_the_denial_of_a_proxy_names_the_credentials_and_is_not_retried(st
     assert len(gateway.requests) == 2
 
 
-async def test_turning_tls_on_ends_the_retries_of_a_client_without_an_https_address() -> None:
+async def test_turning_tls_on_ends_the_retries_of_a_client_without_an_https_address():
     async with scripted(hang_up, TLS_REQUIRED) as gateway, GatewayClient(gateway.url, patience=3600) as client:
         with pytest.raises(GatewayError, match="serves only HTTPS; use https://"):
             await client.status()
 
 
-async def test_a_denied_first_attempt_has_delivered_nothing() -> None:
+async def test_a_denied_first_attempt_has_delivered_nothing():
     action = register("ada")
     async with scripted(REVOKED) as gateway, GatewayClient(gateway.url) as client:
         with pytest.raises(GatewayError) as caught:
@@ -244,7 +233,7 @@ async def test_a_denied_first_attempt_has_delivered_nothing() -> None:
 
 
 @pytest.mark.parametrize("denial", [REVOKED, refusal(403, "unauthorized", retryable=False), TLS_REQUIRED])
-async def test_a_denied_retry_leaves_the_outcome_unknown(denial: web.Response) -> None:
+async def test_a_denied_retry_leaves_the_outcome_unknown(denial):
     action = register("ada")
     async with scripted(hang_up, denial) as gateway, GatewayClient(gateway.url) as client:
         with pytest.raises(OutcomeUnknown) as caught:
@@ -253,7 +242,7 @@ async def test_a_denied_retry_leaves_the_outcome_unknown(denial: web.Response) -
     assert error_results([action], caught.value.__cause__)[0]["error"]["code"] == "outcome_unknown"
 
 
-def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_attempts(tmp_path: Path) -> None:
+def test_the_new_token_is_tried_again_if_the_gateway_switches_to_it_between_two_attempts(tmp_path):
     path, url = tmp_path / "token", "https://world.example.com"
     path.write_text(OLD)
     lookup = CredentialLookup([url], token_file=path)

@@ -1,9 +1,5 @@
 """Kernel events and module events, as client programs read and filter them."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from agentworld_client.events import Event, EventFilter
@@ -22,7 +18,7 @@ KEPT = {"module_id": "lake", "trace_id": "1", "state": encode_value({"stock": 9}
         ("module.state_updated", {**KEPT, "state": "ff"}, "module.state_updated", {**KEPT, "state": b"\xff"}),
     ],
 )
-def test_module_and_kernel_events_have_the_same_interface(kind: str, payload: Any, name: str, data: Any) -> None:
+def test_module_and_kernel_events_have_the_same_interface(kind, payload, name, data):
     event = Event(event_id=1, height=2, kind=kind, payload=payload, caused_by="")
     assert (event.name, event.data, event.payload) == (name, data, payload)
     assert event.is_one_of([name])
@@ -42,7 +38,7 @@ def test_module_and_kernel_events_have_the_same_interface(kind: str, payload: An
         ({"ada": 3, "note": "ada was here"}, None, False),
     ],
 )
-def test_agent_filter_matches_events_caused_by_or_mentioning_the_agent(said: Any, actor: Any, is_heard: bool) -> None:
+def test_agent_filter_matches_events_caused_by_or_mentioning_the_agent(said, actor, is_heard):
     event = {"kind": "module.emitted", "caused_by": "a" if actor else "", "payload": {**CAUGHT, "payload": said}}
     block = {"events": [event], "outcomes": [{"id": "a", "actor": actor}] if actor else []}
     assert EventFilter(agent="ada").block(block) == (block if is_heard else None)

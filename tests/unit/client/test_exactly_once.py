@@ -1,7 +1,5 @@
 """Exactly-once submission when several programs act as one agent: which actions are re-signed, and which are not."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 from typing import Any
@@ -77,7 +75,7 @@ def places(actions: Any) -> list[bytes]:
 
 
 @pytest.mark.parametrize("ahead", few_of([5_000, 1, 10**13]))
-async def test_actions_with_stale_nonces_are_signed_again_and_committed_once_in_order(ahead: int) -> None:
+async def test_actions_with_stale_nonces_are_signed_again_and_committed_once_in_order(ahead):
     world, ada = World(NonceWindow(NOW + ahead + 1000)), agent()
     wanted = moves(ada, 300)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
@@ -93,7 +91,7 @@ async def test_actions_with_stale_nonces_are_signed_again_and_committed_once_in_
         assert len(world.received) == requests + 1, "the agent goes on where it is"
 
 
-async def test_action_is_resent_unchanged_after_a_lost_response() -> None:
+async def test_action_is_resent_unchanged_after_a_lost_response():
     world, ada = World(NonceWindow(NOW + 10_000), lost=2), agent()
     (wanted,) = moves(ada, 1)
     async with scripted(world.answer) as gateway, GatewayClient(gateway.url) as client:
@@ -103,7 +101,7 @@ async def test_action_is_resent_unchanged_after_a_lost_response() -> None:
     assert len(world.taken) == 1
 
 
-async def test_action_is_not_signed_again_while_a_conflicting_action_is_only_pending() -> None:
+async def test_action_is_not_signed_again_while_a_conflicting_action_is_only_pending():
     world, ada = World(NonceWindow()), agent()
     (wanted,) = moves(ada, 1)
     world.waiting.add(wanted.nonce)
@@ -112,7 +110,7 @@ async def test_action_is_not_signed_again_while_a_conflicting_action_is_only_pen
     assert world.received == [[wanted], [wanted]]
 
 
-async def test_only_refused_actions_are_resent_and_foreign_actions_are_never_signed_again() -> None:
+async def test_only_refused_actions_are_resent_and_foreign_actions_are_never_signed_again():
     ada, foreign = agent(), action("ada", "agent.move", {"to": [9, 9]}, NOW + 3)
     wanted = [*moves(ada, 2), foreign, *moves(ada, 1)]
     world = World(NonceWindow(NOW).use(NOW + 1).use(NOW + 3))
@@ -124,7 +122,7 @@ async def test_only_refused_actions_are_resent_and_foreign_actions_are_never_sig
 
 
 @pytest.mark.parametrize("together", [True, False])
-async def test_ordered_nonces_prevent_signing_again_after_a_later_action_committed(together: bool) -> None:
+async def test_ordered_nonces_prevent_signing_again_after_a_later_action_committed(together):
     ada = agent()
     wanted = moves(ada, 3)
     world = World(NonceWindow(wanted[0].nonce + 1), rules=ORDERED_NONCES)
@@ -137,7 +135,7 @@ async def test_ordered_nonces_prevent_signing_again_after_a_later_action_committ
     assert list(world.taken.values()) == wanted[1:]
 
 
-async def test_custom_signer_can_provide_a_callback_for_signing_again() -> None:
+async def test_custom_signer_can_provide_a_callback_for_signing_again():
     wanted = exactly_once.allow_signing_again(
         action("ada", "agent.move", {"to": [1, 1]}, NOW),
         lambda _one, used: action("ada", "agent.move", {"to": [1, 1]}, used.next_free),
@@ -147,7 +145,7 @@ async def test_custom_signer_can_provide_a_callback_for_signing_again() -> None:
         assert (await submit_all(client, [wanted]))[0]["status"] == "committed"
 
 
-async def test_contested_nonce_raises_outcome_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_contested_nonce_raises_outcome_unknown(monkeypatch):
     monkeypatch.setattr(exactly_once, "MAX_SIGNING_ROUNDS", 1)
     contested = {"error": NonceContested(NOW, waiting="a" * 64).as_dict()}
     world, wanted = World(NonceWindow(0)), agent().act("agent.move", {"to": [1, 1]})
@@ -158,7 +156,7 @@ async def test_contested_nonce_raises_outcome_unknown(monkeypatch: pytest.Monkey
     assert unknown.value.action == wanted
 
 
-async def test_submissions_of_an_agent_start_in_order_across_gateways() -> None:
+async def test_submissions_of_an_agent_start_in_order_across_gateways():
     ada, count = agent(), 3 * Turns.AT_ONCE
     wanted, under_way, most = moves(ada, count), 0, 0
     set_out: list[ActionEnvelope] = []

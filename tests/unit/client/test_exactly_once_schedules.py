@@ -2,8 +2,6 @@
 responses.
 """
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections import Counter
@@ -142,7 +140,7 @@ class NoTime:
 
 
 @pytest.mark.parametrize("seed", few_of(range(20), 3, 8))
-async def test_each_action_is_committed_exactly_once(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_each_action_is_committed_exactly_once(seed, monkeypatch):
     monkeypatch.setattr(exactly_once, "asyncio", NoTime)
     world = World(seed)
 

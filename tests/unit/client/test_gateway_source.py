@@ -1,7 +1,5 @@
 """A long read outlasts the restart of a gateway that has answered, but not a wrong address."""
 
-from __future__ import annotations
-
 import asyncio
 import inspect
 

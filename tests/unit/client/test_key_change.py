@@ -1,7 +1,5 @@
 """An agent replaces its key, or gets another one, while it runs. test_player_clients.py kills it at each step."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import re

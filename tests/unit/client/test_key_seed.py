@@ -1,7 +1,5 @@
 """Agent keys that derive from a seed file."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.identity.agent_keys import SEED_VARIABLE, derive_key

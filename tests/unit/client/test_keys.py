@@ -1,11 +1,8 @@
 """Key files: never overwritten by accident, readable only by their owner, and rejected with helpful errors."""
 
-from __future__ import annotations
-
 import base64
 import os
 import traceback
-from pathlib import Path
 
 import pytest
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
@@ -16,7 +13,6 @@ from cryptography.hazmat.primitives.serialization import (
     PrivateFormat,
     PublicFormat,
 )
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.identity.agent_keys import kept
 from agentworld_client.keys import generate, load, save
@@ -33,7 +29,7 @@ from tests.unit.core.world.agents import register
 pytestmark = pytest.mark.quick
 
 
-def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path: Path) -> None:
+def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path):
     signer, path = generate(), tmp_path / "deep" / "ada.pem"
     save(signer, path)
     assert load(path).key_id == signer.key_id
@@ -41,7 +37,7 @@ def test_saved_key_loads_and_is_readable_only_by_its_owner(tmp_path: Path) -> No
     assert [item.name for item in path.parent.iterdir()] == ["ada.pem"]
 
 
-def test_key_file_is_not_overwritten_by_default(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_key_file_is_not_overwritten_by_default(tmp_path, text_snapshot):
     first, second, path = generate(), generate(), tmp_path / "ada.pem"
     save(first, path)
     with pytest.raises(InvalidField) as caught:
@@ -53,14 +49,14 @@ def test_key_file_is_not_overwritten_by_default(tmp_path: Path, text_snapshot: S
     assert len(list(tmp_path.iterdir())) == 1
 
 
-def test_save_syncs_the_directory_after_creating_the_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_save_syncs_the_directory_after_creating_the_file(tmp_path, monkeypatch):
     names: list[list[str]] = []
     monkeypatch.setattr("agentworld_util.files.sync_directory", lambda folder: names.append(os.listdir(folder)))
     save(generate(), tmp_path / "ada.pem")
     assert "ada.pem" in names[-1]
 
 
-def test_unwritable_path_is_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_unwritable_path_is_reported(tmp_path, text_snapshot):
     (tmp_path / "file").write_text("")
     with pytest.raises(InvalidField, match=r"file.ada\.pem"):
         save(generate(), tmp_path / "file" / "ada.pem")
@@ -89,19 +85,19 @@ def forms(signer: Ed25519Signer) -> dict[str, bytes]:
     }
 
 
-def test_an_endless_file_is_not_read_as_a_key() -> None:
+def test_an_endless_file_is_not_read_as_a_key():
     with pytest.raises(InvalidField, match="/dev/zero: is larger than 65536 bytes"):
         load("/dev/zero")
 
 
-def test_other_key_encodings_are_accepted(tmp_path: Path) -> None:
+def test_other_key_encodings_are_accepted(tmp_path):
     signer = generate()
     for name, data in forms(signer).items():
         (tmp_path / name).write_bytes(data)
         assert load(str(tmp_path / name)).key_id == signer.key_id, name
 
 
-def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path, text_snapshot):
     signer, path = generate(), tmp_path / "my key"
     key, locked = Ed25519PrivateKey.from_private_bytes(signer.seed), BestAvailableEncryption(b"secret")
     public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -128,7 +124,7 @@ def test_unusable_key_file_is_rejected_with_a_specific_remedy(tmp_path: Path, te
     assert messages == text_snapshot
 
 
-def test_missing_or_invalid_key_file_is_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_missing_or_invalid_key_file_is_reported(tmp_path, text_snapshot):
     with pytest.raises(NotFound) as caught:
         load(tmp_path / "none")
     assert str(caught.value) == text_snapshot
@@ -141,7 +137,7 @@ def test_missing_or_invalid_key_file_is_reported(tmp_path: Path, text_snapshot: 
 
 
 @pytest.mark.slow
-def test_agent_inherited_by_a_fork_reuses_its_stored_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_agent_inherited_by_a_fork_reuses_its_stored_key(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     before, chain = make_genesis(), Chain()
     ada = kept("ada", before)

@@ -1,7 +1,5 @@
 """Python and TypeScript send the default token of a local world to its nodes, and to no other server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import json
@@ -66,7 +64,7 @@ def listening(url: str, folder: Path, token: str = OWN) -> Iterator[Path]:
         yield file
 
 
-async def test_only_the_world_that_has_the_port_gets_its_token(ask, tmp_path: Path) -> None:
+async def test_only_the_world_that_has_the_port_gets_its_token(ask, tmp_path):
     async with scripted(OK) as gateway:
         with listening(gateway.url, tmp_path / "first"):
             await ask(gateway.url)
@@ -85,7 +83,7 @@ async def test_only_the_world_that_has_the_port_gets_its_token(ask, tmp_path: Pa
     assert list(pipe.parent.iterdir()) == []
 
 
-async def test_a_given_token_or_none_takes_precedence(ask, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_given_token_or_none_takes_precedence(ask, tmp_path, monkeypatch):
     async with scripted(OK) as gateway:
         with listening(gateway.url, tmp_path):
             await ask(gateway.url, "")
@@ -97,7 +95,7 @@ async def test_a_given_token_or_none_takes_precedence(ask, tmp_path: Path, monke
     assert gateway.authorizations == [None, f"Bearer {GIVEN}", f"Bearer {OWN}"]
 
 
-async def test_a_request_that_meets_a_starting_world_is_repeated_with_its_token(ask, tmp_path: Path) -> None:
+async def test_a_request_that_meets_a_starting_world_is_repeated_with_its_token(ask, tmp_path):
     with contextlib.ExitStack() as stack:
 
         async def start(_request: web.Request) -> web.Response:
@@ -109,7 +107,7 @@ async def test_a_request_that_meets_a_starting_world_is_repeated_with_its_token(
     assert gateway.authorizations == [None, f"Bearer {OWN}"]
 
 
-async def test_a_handshake_that_meets_a_starting_world_is_repeated_with_its_ca(ask, tmp_path: Path) -> None:
+async def test_a_handshake_that_meets_a_starting_world_is_repeated_with_its_ca(ask, tmp_path):
     authority, authorizations, app = Authority(), [], web.Application()
     (tmp_path / CA_FILE).parent.mkdir()
     (tmp_path / CA_FILE).write_text(authority.pem)
@@ -133,7 +131,7 @@ async def test_a_handshake_that_meets_a_starting_world_is_repeated_with_its_ca(a
     assert authorizations == [f"Bearer {OWN}"]
 
 
-async def test_the_token_for_localhost_goes_to_the_address_of_the_nodes(ask, tmp_path: Path) -> None:
+async def test_the_token_for_localhost_goes_to_the_address_of_the_nodes(ask, tmp_path):
     hosts = []
 
     async def note_host(request: web.Request) -> web.Response:
@@ -147,13 +145,13 @@ async def test_the_token_for_localhost_goes_to_the_address_of_the_nodes(ask, tmp
 
 
 @pytest.mark.parametrize("host", ["[::1]", "127.0.0.2", "127.0.0.1.example", "ada:secret@127.0.0.1"])
-def test_no_other_host_and_no_address_with_a_password_gets_the_token(host: str, tmp_path: Path) -> None:
+def test_no_other_host_and_no_address_with_a_password_gets_the_token(host, tmp_path):
     url = f"http://{host}:4321"
     with listening(url, tmp_path):
         assert [(each.url, each.credentials.token) for each in CredentialLookup([url]).resolve(url)] == [(url, "")]
 
 
-def test_a_system_without_named_pipes_finds_no_world(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_system_without_named_pipes_finds_no_world(tmp_path, monkeypatch):
     url = "http://127.0.0.1:4321"
     with listening(url, tmp_path):
         monkeypatch.delattr(os, "mkfifo")

@@ -1,7 +1,5 @@
 """The client retries the error pages of a proxy, but reports a mistyped URL soon."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -32,7 +30,7 @@ async def read_blocks(client: GatewayClient) -> list[int]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.status))
-async def test_reads_submissions_and_streams_are_retried(page: web.Response) -> None:
+async def test_reads_submissions_and_streams_are_retried(page):
     status, results = web.json_response({"node_id": "g0"}), web.json_response({"results": [{"status": "pooled"}]})
     answers = (page, page, status, page, page, results, page, page, BLOCK)
     async with scripted(*answers, worlds=WORLDS) as gateway, GatewayClient(gateway.url) as client:
@@ -43,7 +41,7 @@ async def test_reads_submissions_and_streams_are_retried(page: web.Response) -> 
 
 
 @pytest.mark.parametrize("read", [GatewayClient.status, read_blocks])
-async def test_a_plain_404_at_a_new_address_does_not_use_up_the_patience(read: object) -> None:
+async def test_a_plain_404_at_a_new_address_does_not_use_up_the_patience(read):
     now = asyncio.get_running_loop().time
     async with scripted(NO_ROUTE) as gateway, GatewayClient(gateway.url, patience=300) as client:
         started_at = now()
@@ -52,14 +50,14 @@ async def test_a_plain_404_at_a_new_address_does_not_use_up_the_patience(read: o
     assert now() - started_at < 2 * UNKNOWN_ROUTE_SECONDS
 
 
-async def test_a_plain_404_from_a_known_gateway_is_retried_for_the_whole_patience() -> None:
+async def test_a_plain_404_from_a_known_gateway_is_retried_for_the_whole_patience():
     answers = (web.json_response({}), *[NO_ROUTE] * 30, web.json_response({"node_id": "g0"}))
     async with scripted(*answers) as gateway, GatewayClient(gateway.url, patience=300) as client:
         await client.status()
         assert await client.status() == {"node_id": "g0"}
 
 
-async def test_the_404_of_a_web_site_is_not_retried() -> None:
+async def test_the_404_of_a_web_site_is_not_retried():
     page = web.Response(status=404, text="<html>Not Found</html>", content_type="text/html")
     async with scripted(page) as gateway, GatewayClient(gateway.url) as client:
         with pytest.raises(GatewayError, match="not an agentworld gateway"):

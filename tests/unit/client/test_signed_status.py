@@ -1,7 +1,5 @@
 """Signing and verifying node statuses."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.nodes.signed_status import open_status, sign_status
@@ -13,11 +11,11 @@ ME, OTHER = Ed25519Signer(bytes(32)), Ed25519Signer(b"\1" * 32)
 STATUS = {"peer_id": peer_id_of(ME.public_key), "node_id": "ünser-1"}
 
 
-def test_open_status_returns_the_status_and_its_signer() -> None:
+def test_open_status_returns_the_status_and_its_signer():
     assert open_status(sign_status(STATUS, "n1", ME), "n1") == (STATUS, STATUS["peer_id"])
 
 
-def test_unsigned_status_is_refused() -> None:
+def test_unsigned_status_is_refused():
     with pytest.raises(InvalidSignature, match="unsigned"):
         open_status(STATUS, "n1")
 
@@ -37,6 +35,6 @@ def test_unsigned_status_is_refused() -> None:
         ({"signed": 5}, "n1"),
     ],
 )
-def test_status_with_a_wrong_signer_signature_or_nonce_is_rejected(change: dict[str, str], nonce: str) -> None:
+def test_status_with_a_wrong_signer_signature_or_nonce_is_rejected(change, nonce):
     with pytest.raises(InvalidSignature):
         open_status({**sign_status(STATUS, "n1", ME), **change}, nonce)

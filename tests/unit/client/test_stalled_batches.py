@@ -1,7 +1,5 @@
 """Batches that a stalled gateway refuses are not overtaken by the later actions of their agent."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -45,7 +43,7 @@ def create_moves(count: int, name: str = "ada") -> list[ActionEnvelope]:
 
 
 @pytest.mark.parametrize(("earlier", "later"), [(2, 2), (1, 2), (2, 1)])
-async def test_a_later_submission_waits_for_the_resend_of_an_earlier_one(earlier: int, later: int) -> None:
+async def test_a_later_submission_waits_for_the_resend_of_an_earlier_one(earlier, later):
     stalled, moves = StalledGateway(refusals=1), create_moves(earlier + later)
     async with scripted(stalled.answer) as gateway, GatewayClient(gateway.url) as client:
         first = asyncio.create_task(client.submit(moves[:earlier]))
@@ -56,14 +54,14 @@ async def test_a_later_submission_waits_for_the_resend_of_an_earlier_one(earlier
 
 
 @pytest.mark.parametrize("indexes", [[[1, 0]], [[1, 2], [3, 0]]], ids=["descending", "crossed"])
-async def test_batches_with_unordered_nonces_do_not_block_each_other(indexes: list[list[int]]) -> None:
+async def test_batches_with_unordered_nonces_do_not_block_each_other(indexes):
     stalled, moves = StalledGateway(refusals=len(indexes)), [*create_moves(2), *create_moves(2, "bob")]
     async with scripted(stalled.answer) as gateway, GatewayClient(gateway.url) as client, asyncio.timeout(30):
         await asyncio.gather(*(client.submit([moves[index] for index in batch]) for batch in indexes))
     assert len(stalled.accepted) == 2 * len(indexes)
 
 
-async def test_a_batch_that_was_given_up_does_not_delay_the_next_one() -> None:
+async def test_a_batch_that_was_given_up_does_not_delay_the_next_one():
     stalled, moves = StalledGateway(refusals=1), create_moves(4)
     async with scripted(stalled.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
         await client.submit(moves[:2])
@@ -72,7 +70,7 @@ async def test_a_batch_that_was_given_up_does_not_delay_the_next_one() -> None:
     assert stalled.accepted == moves[2:]
 
 
-async def test_submit_all_sends_no_more_requests_after_a_stall(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_submit_all_sends_no_more_requests_after_a_stall(monkeypatch):
     monkeypatch.setattr(submit_module, "SUBMIT_CHUNK", 2)
     stalled, moves = StalledGateway(refusals=1), create_moves(5)
     async with scripted(stalled.answer) as gateway, GatewayClient(gateway.url, patience=0) as client:

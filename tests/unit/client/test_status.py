@@ -5,7 +5,6 @@ import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import (
     IN_SYNC,
@@ -274,7 +273,7 @@ STATUS = NodeStatus(
 )
 
 
-def test_a_status_has_every_key_and_parses_without_the_empty_ones() -> None:
+def test_a_status_has_every_key_and_parses_without_the_empty_ones():
     document = NodeStatus().to_json()
     assert document.pop("settings_revision") == ""
     assert document["sync"].pop("kind") is None
@@ -282,16 +281,16 @@ def test_a_status_has_every_key_and_parses_without_the_empty_ones() -> None:
     assert NodeStatus.from_json(document) == NodeStatus()
 
 
-def test_status_round_trips_in_the_released_format() -> None:
+def test_status_round_trips_in_the_released_format():
     assert json.loads(json.dumps(STATUS.to_json())) == DOCUMENT
     assert NodeStatus.from_json(DOCUMENT) == STATUS
 
 
-def test_a_node_that_does_not_report_its_modules_differs_from_one_that_has_none() -> None:
+def test_a_node_that_does_not_report_its_modules_differs_from_one_that_has_none():
     assert (NodeStatus.from_json({}).modules, NodeStatus.from_json({"modules": []}).modules) == (None, ())
 
 
-def test_unknown_values_are_serialized_as_null() -> None:
+def test_unknown_values_are_serialized_as_null():
     document = NodeStatus(node_id="aurora-0").to_json()
     assert document["pending_directory"] is None
     assert document["signing"]["active_key_id"] is None
@@ -300,13 +299,13 @@ def test_unknown_values_are_serialized_as_null() -> None:
     assert NodeStatus.from_json(document) == NodeStatus(node_id="aurora-0")
 
 
-def test_a_node_is_judged_by_the_kind_of_its_reason_and_not_by_the_text() -> None:
+def test_a_node_is_judged_by_the_kind_of_its_reason_and_not_by_the_text():
     assert not NodeStatus(sync_reason=f"{NO_PEER}: cannot resolve a name").awaits_quorum
     assert NodeStatus(sync_reason="another text", sync_kind="no_quorum").awaits_quorum
     assert not NodeStatus(sync_reason=NO_PEER, sync_kind="behind").awaits_quorum
 
 
-def test_extra_and_missing_fields_are_tolerated() -> None:
+def test_extra_and_missing_fields_are_tolerated():
     newer = {**DOCUMENT, "weather": "fine", "head": {**DOCUMENT["head"], "colour": 3}}
     assert NodeStatus.from_json(newer) == STATUS
     older = {name: value for name, value in DOCUMENT.items() if name not in ("consensus", "evidence", "storage")}
@@ -334,11 +333,11 @@ def test_extra_and_missing_fields_are_tolerated() -> None:
         {"consensus": ["Idle"]},
     ],
 )
-def test_malformed_document_parses_as_an_empty_status(junk: object) -> None:
+def test_malformed_document_parses_as_an_empty_status(junk):
     assert NodeStatus.from_json(junk) == NodeStatus(node_id="")
 
 
-def test_node_counts_as_a_copy_only_with_the_storage_role_and_a_checked_complete_disk() -> None:
+def test_node_counts_as_a_copy_only_with_the_storage_role_and_a_checked_complete_disk():
     holder = NodeStatus(roles=("validator", "storage"), storage_checked=True)
     members = {
         "a": holder,
@@ -352,7 +351,7 @@ def test_node_counts_as_a_copy_only_with_the_storage_role_and_a_checked_complete
     assert storage_of({"a": holder}, ["a"]) == StorageSummary(holders=1, wanted=1)
 
 
-def test_bucket_counts_as_a_copy_only_if_a_complete_node_confirms_it() -> None:
+def test_bucket_counts_as_a_copy_only_if_a_complete_node_confirms_it():
     partly = NodeStatus(roles=("validator", "storage"), bucket_complete=True, bucket_keys=True)
     assert storage_of({"a": partly}, []) == StorageSummary(wanted=1)
     holder = dataclasses.replace(partly, storage_checked=True)
@@ -361,7 +360,7 @@ def test_bucket_counts_as_a_copy_only_if_a_complete_node_confirms_it() -> None:
     assert storage_of({"a": holder, "b": failing}, []) == expected
 
 
-def test_bucket_is_needed_until_one_storage_node_has_the_history() -> None:
+def test_bucket_is_needed_until_one_storage_node_has_the_history():
     slow = NodeStatus(roles=("storage",), bucket_needed_blocks=9, bucket_needed_ms=5)
     fast = NodeStatus(roles=("storage",), bucket_needed_blocks=4, bucket_needed_ms=2)
     found = storage_of({"a": slow, "b": fast, "c": NodeStatus(roles=("validator",))}, [])
@@ -369,7 +368,7 @@ def test_bucket_is_needed_until_one_storage_node_has_the_history() -> None:
     assert not storage_of({"a": slow, "b": NodeStatus(roles=("storage",))}, []).bucket_needed_blocks
 
 
-def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
+def test_late_backup_is_reported_only_if_every_storage_node_is_late():
     late = NodeStatus(roles=("validator", "storage"), bucket_height=4, bucket_late="no block after 4 is there yet")
     found = storage_of({"a": late, "b": late, "c": None, "d": NodeStatus(roles=("validator",))}, [])
     assert (found.bucket_height, found.bucket_problem) == (4, "no block after 4 is there yet")
@@ -378,14 +377,14 @@ def test_late_backup_is_reported_only_if_every_storage_node_is_late() -> None:
     assert (found.bucket_height, found.bucket_problem) == (9, "")
 
 
-def test_node_that_has_fallen_behind_does_not_hide_a_late_backup() -> None:
+def test_node_that_has_fallen_behind_does_not_hide_a_late_backup():
     behind = NodeStatus(roles=("storage",), storage_checked=True, bucket_complete=True, bucket_keys=True)
     late = dataclasses.replace(behind, sync_state=IN_SYNC, bucket_complete=False, bucket_late="is late")
     found = storage_of({"a": behind, "b": late}, [])
     assert (found.bucket_problem, found.bucket_complete, found.holders) == ("is late", False, 2)
 
 
-def test_one_node_that_has_found_damage_overrules_the_others() -> None:
+def test_one_node_that_has_found_damage_overrules_the_others():
     unaware = NodeStatus(roles=("storage",), storage_checked=True, bucket_complete=True, bucket_complete_ms=9)
     aware = NodeStatus(roles=("storage",), bucket_damaged=True, bucket_problem="is damaged", bucket_complete_ms=4)
     found = storage_of({"a": unaware, "b": aware}, [], has_own_keys=True)
@@ -393,9 +392,7 @@ def test_one_node_that_has_found_damage_overrules_the_others() -> None:
     assert found.holders == 1
 
 
-def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_bucket_without_a_key_backup_counts_only_if_the_user_supplied_the_keys(text_snapshot):
     holder = NodeStatus(roles=("validator", "storage"), bucket_complete=True, storage_checked=True)
     found = storage_of({"a": holder}, [])
     assert (found.holders, found.bucket_complete) == (1, True)

@@ -1,7 +1,5 @@
 """A client returns everything that was asked for, or raises."""
 
-from __future__ import annotations
-
 import contextlib
 
 import pytest

@@ -3,8 +3,6 @@
 This is no test on Windows, whose file system and processes also behave differently.
 """
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess
@@ -49,7 +47,7 @@ def run_without_unix(program: str, directory: Path, *arguments: str) -> None:
     subprocess.run(command, cwd=directory, env=os.environ | homes, check=True, timeout=300)
 
 
-def test_the_client_is_imported_and_stores_and_locks_keys(tmp_path: Path) -> None:
+def test_the_client_is_imported_and_stores_and_locks_keys(tmp_path):
     program = """
 import importlib, pathlib, pkgutil
 import agentworld_client, agentworld_util
@@ -68,7 +66,7 @@ with locked_directory(pathlib.Path()):
     assert (tmp_path / "ada.pem").read_bytes() == b"key"
 
 
-def test_a_fast_world_runs_an_agent_and_keeps_the_results_of_a_sweep(tmp_path: Path) -> None:
+def test_a_fast_world_runs_an_agent_and_keeps_the_results_of_a_sweep(tmp_path):
     (tmp_path / "total.py").write_text(RULES)
     program = """
 from agentworld.experiments import batch_run
@@ -93,9 +91,7 @@ assert world.verify("world.tar").archive.height == world.height
     run_without_unix(program, tmp_path)
 
 
-def test_a_file_that_is_locked_on_windows_is_reported_as_on_unix(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_file_that_is_locked_on_windows_is_reported_as_on_unix(tmp_path, monkeypatch):
     def locking(_descriptor: int, _mode: int, _size: int) -> None:
         raise PermissionError(errno.EACCES, "Permission denied")
 

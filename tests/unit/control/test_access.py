@@ -1,7 +1,5 @@
 """The pure planner of a world's access policy: tokens, their rotation and revocation, and the certificate."""
 
-from __future__ import annotations
-
 import json
 import secrets
 from typing import Any
@@ -85,7 +83,7 @@ def store() -> Store:
     return started
 
 
-def test_generated_token_is_stable_and_appears_in_no_status_or_repr(store: Store) -> None:
+def test_generated_token_is_stable_and_appears_in_no_status_or_repr(store):
     before = store.policy
     plan = store.apply(TEAM)
     assert (plan.policy, plan.writes, store.role_of(store.team())) == (before, {}, "Submit")
@@ -94,7 +92,7 @@ def test_generated_token_is_stable_and_appears_in_no_status_or_repr(store: Store
     assert token_digest(store.team()) not in public
 
 
-def test_rotation_publishes_a_value_only_after_all_nodes_accept_it_and_ends_the_overlap(store: Store) -> None:
+def test_rotation_publishes_a_value_only_after_all_nodes_accept_it_and_ends_the_overlap(store):
     old, rotated = store.team(), {**TEAM, "generation": 2}
     store.apply(rotated)
     new = store.team("next")
@@ -110,13 +108,13 @@ def test_rotation_publishes_a_value_only_after_all_nodes_accept_it_and_ends_the_
 
 
 @pytest.mark.parametrize("unwritable", [{}, {"team": "is rejected"}])
-def test_rotation_without_overlap_waits_for_no_node_and_no_write(store: Store, unwritable: dict[str, str]) -> None:
+def test_rotation_without_overlap_waits_for_no_node_and_no_write(store, unwritable):
     old = store.team()
     store.apply({**TEAM, "generation": 2, "overlap": "0s"}, is_loaded=False, unwritable=unwritable)
     assert store.role_of(old) is None
 
 
-def test_lower_generation_keeps_the_current_value_and_the_next_increase_rotates(store: Store) -> None:
+def test_lower_generation_keeps_the_current_value_and_the_next_increase_rotates(store):
     first = store.team()
     store.apply({**TEAM, "generation": 2, "overlap": "0s"})
     second = store.team()
@@ -126,7 +124,7 @@ def test_lower_generation_keeps_the_current_value_and_the_next_increase_rotates(
     assert store.team() not in (first, second)
 
 
-def test_token_that_is_added_again_gets_a_new_value_even_if_its_secret_survived(store: Store) -> None:
+def test_token_that_is_added_again_gets_a_new_value_even_if_its_secret_survived(store):
     old, leftover = store.team(), dict(store.generated)
     assert store.apply().deletes == ("team",)
     store.generated = leftover
@@ -134,7 +132,7 @@ def test_token_that_is_added_again_gets_a_new_value_even_if_its_secret_survived(
     assert (store.role_of(old), store.role_of(store.team())) == (None, "Submit")
 
 
-def test_new_token_keeps_its_value_while_the_policy_cannot_be_written() -> None:
+def test_new_token_keeps_its_value_while_the_policy_cannot_be_written():
     store = Store()
     empty = store.apply().policy
     store.apply(TEAM)
@@ -142,20 +140,20 @@ def test_new_token_keeps_its_value_while_the_policy_cannot_be_written() -> None:
     assert store.apply(TEAM).writes == {}
 
 
-def test_generated_secret_survives_while_a_token_refers_to_it(store: Store) -> None:
+def test_generated_secret_survives_while_a_token_refers_to_it(store):
     store.referenced["aurora-token-team"] = store.generated["team"]
     store.apply({**TEAM, "secretRef": {"name": "aurora-token-team"}})
     assert store.role_of(store.team()) == "Submit"
 
 
-def test_referenced_token_may_be_pasted_and_has_an_overlap(store: Store) -> None:
+def test_referenced_token_may_be_pasted_and_has_an_overlap(store):
     store.referenced["mine"] = {"token": f"\ufeff {VALUE}\r\n".encode(), "previous": OTHER.encode()}
     store.apply(AUDIT)
     assert (store.role_of(VALUE), store.role_of(OTHER), store.reasons()) == ("Read", "Read", ["AsExpected"])
 
 
 @pytest.mark.parametrize("data", [None, {}, {"token": b""}, {"token": b"short"}, {"token": b"\xff" * 20}])
-def test_unusable_secret_drops_its_token_and_delays_no_revocation(store: Store, data: dict[str, bytes] | None) -> None:
+def test_unusable_secret_drops_its_token_and_delays_no_revocation(store, data):
     store.referenced["mine"] = {"token": VALUE.encode()}
     store.apply(TEAM, AUDIT)
     revoked = store.team()
@@ -165,7 +163,7 @@ def test_unusable_secret_drops_its_token_and_delays_no_revocation(store: Store, 
     assert "Secret mine" in problem
 
 
-def test_previous_value_in_a_shared_secret_never_gets_the_role_of_the_other_token(store: Store) -> None:
+def test_previous_value_in_a_shared_secret_never_gets_the_role_of_the_other_token(store):
     writer = {**TEAM, "secretRef": {"name": "mine", "key": "writer"}}
     store.referenced["mine"] = {"token": b"", "previous": OTHER.encode(), "writer": VALUE.encode()}
     for tokens in ((writer, AUDIT), (writer,)):
@@ -176,7 +174,7 @@ def test_previous_value_in_a_shared_secret_never_gets_the_role_of_the_other_toke
     assert store.role_of(OTHER) == "Submit"
 
 
-def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -> None:
+def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store):
     value = store.team()
     store.referenced["mine"] = {"token": value.encode()}
     for _ in range(2):
@@ -189,7 +187,7 @@ def test_value_of_two_tokens_is_reported_and_gets_the_lower_role(store: Store) -
     ("roles", "accepted"),
     [(["Submit", "Player"], "Player"), (["Player", "Read"], "View"), (["Read", "Submit", "Player"], "View")],
 )
-def test_value_of_a_player_token_gains_no_right_from_another_token(roles: list[str], accepted: str) -> None:
+def test_value_of_a_player_token_gains_no_right_from_another_token(roles, accepted):
     store = Store()
     store.network = {"peers": "Members"}
     generated = {"name": "team", "role": roles[0]}
@@ -202,7 +200,7 @@ def test_value_of_a_player_token_gains_no_right_from_another_token(roles: list[s
         assert (store.team(), store.role_of(value), store.policy) == (value, accepted, plan.policy)
 
 
-def test_access_file_has_the_rules_for_players_in_a_field_of_their_own() -> None:
+def test_access_file_has_the_rules_for_players_in_a_field_of_their_own():
     team, players = (TokenGrant(name="a", role=role, digest=token_digest(role)) for role in ("Submit", "Player"))
     policy = AccessPolicy(internal_key="ab" * 32, clients=ClientRules(anonymous="Player", tokens=(team, players)))
     written = json.loads(policy.to_json())
@@ -219,12 +217,12 @@ def test_access_file_has_the_rules_for_players_in_a_field_of_their_own() -> None
         ({"anonymous": "Read", "tokens": [TEAM | {"role": "Player"}]}, "Members", "anonymous"),
     ],
 )
-def test_world_that_would_show_its_secrets_to_players_is_rejected(access: Any, peers: str, field: str) -> None:
+def test_world_that_would_show_its_secrets_to_players_is_rejected(access, peers, field):
     with pytest.raises(InvalidField, match=f"{field}: .*read the whole world"):
         read_spec(WorldSpec, {"worldId": "aurora", "gateway": {"access": access}, "network": {"peers": peers}})
 
 
-def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store: Store) -> None:
+def test_unusable_certificate_is_reported_and_the_last_usable_one_is_kept(store):
     authority = Authority()
     assert (store.apply(tls=True).policy.tls or ServerCertificate(chain="x")).chain == ""
     assert store.reasons() == ["AsExpected", "CertificateUnusable"]
@@ -246,7 +244,7 @@ def with_chain(certificate: ServerCertificate, *issuers: str) -> ServerCertifica
     return ServerCertificate(chain=certificate.chain + "".join(issuers), private_key=certificate.private_key)
 
 
-def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate(store: Store) -> None:
+def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate(store):
     root = Authority()
     current, expired, future = Authority(root), Authority(root, to_day=-1), Authority(root, from_day=1)
     good, deep = with_chain(current.issue(), current.pem), Authority(Authority(root))
@@ -266,7 +264,7 @@ def test_a_renewal_that_no_client_accepts_does_not_replace_a_working_certificate
         assert cause in tls.problem
 
 
-def test_a_doubtful_chain_is_served_and_reported_if_there_is_no_working_certificate(store: Store) -> None:
+def test_a_doubtful_chain_is_served_and_reported_if_there_is_no_working_certificate(store):
     """Clients may trust the issuer directly, or have a renewed copy of a CA certificate."""
     root = Authority()
     expired = Authority(root, to_day=-1)
@@ -279,7 +277,7 @@ def test_a_doubtful_chain_is_served_and_reported_if_there_is_no_working_certific
             assert (store.apply(tls=True).policy.tls.chain, store.reasons()[1]) == (certificate.chain, reason)
 
 
-def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store: Store, monkeypatch) -> None:
+def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store, monkeypatch):
     root, former_root = Authority(), Authority()
     current = Authority(root)
     monkeypatch.setattr(certificates, "_public_root_names", lambda: {load_pem(root.pem.encode()).subject})
@@ -289,20 +287,20 @@ def test_an_expired_ca_certificate_that_clients_do_not_need_is_ignored(store: St
         assert store.reasons()[1] == "AsExpected"
 
 
-def test_an_intermediate_that_expires_soon_is_a_warning(store: Store) -> None:
+def test_an_intermediate_that_expires_soon_is_a_warning(store):
     expiring = Authority(Authority(), to_day=1)
     store.set_certificate(with_chain(expiring.issue(), expiring.pem))
     condition = access_conditions(store.apply(tls=True), {}, now_ms=store.now_ms)[1]
     assert (condition.reason, "CA certificate CN=" in condition.message) == ("ExpiringSoon", True)
 
 
-def test_the_condition_mentions_a_key_that_browsers_do_not_accept(store: Store) -> None:
+def test_the_condition_mentions_a_key_that_browsers_do_not_accept(store):
     store.set_certificate(Authority().issue(curve=ec.SECP521R1))
     condition = access_conditions(store.apply(tls=True), {}, now_ms=store.now_ms)[1]
     assert (condition.reason, "browsers" in condition.message) == ("AsExpected", True)
 
 
-def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_policy(store: Store) -> None:
+def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_policy(store):
     store.set_certificate(Authority().issue())
     before = store.apply(tls=True).policy
     store.now_ms += 80 * DAY_MS
@@ -310,7 +308,7 @@ def test_certificate_that_expires_soon_is_a_warning_that_does_not_change_the_pol
     assert store.reasons() == ["AsExpected", "ExpiringSoon"]
 
 
-def test_a_world_is_not_healthy_until_its_nodes_have_the_keys_of_the_issuer() -> None:
+def test_a_world_is_not_healthy_until_its_nodes_have_the_keys_of_the_issuer():
     store = Store()
     plan = store.apply(TEAM)
 

@@ -1,7 +1,5 @@
 """AgentKeys are brought into effect through the governance of a real node."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json
@@ -74,7 +72,7 @@ class Party:
         return [row["type"] for row in self.statuses[name]["conditions"] if row["status"] == "True"]
 
 
-async def test_a_key_is_assigned_then_banned_and_assigned_again(world: World) -> None:
+async def test_a_key_is_assigned_then_banned_and_assigned_again(world):
     await world.person("ada")
     party = Party(world)
     for proposal, (key, reason) in enumerate([(NEW, "KeyAssigned"), (BAN, "AgentBanned"), (NEW, "KeyAssigned")], 1):
@@ -90,7 +88,7 @@ async def test_a_key_is_assigned_then_banned_and_assigned_again(world: World) ->
     assert await world.proposals() == ["applied"] * 3
 
 
-async def test_the_agent_may_replace_an_assigned_key_even_if_the_status_is_lost(world: World) -> None:
+async def test_the_agent_may_replace_an_assigned_key_even_if_the_status_is_lost(world):
     await world.person("ada")
     await Party(world, ada=NEW).reaches(ada="KeyAssigned")
     height, ada = world.node.height, agent("new")
@@ -103,14 +101,14 @@ async def test_the_agent_may_replace_an_assigned_key_even_if_the_status_is_lost(
     assert (await read_record(world.client, AgentRecord, "ada")).public_key == OTHER
 
 
-async def test_an_id_that_never_registered_is_pointed_out(world: World) -> None:
+async def test_an_id_that_never_registered_is_pointed_out(world):
     party = Party(world, adda=BAN, bobb=NEW)
     await party.reaches(adda="AgentBanned", bobb="KeyAssigned")
     for name, status in party.statuses.items():
         assert (status["registered"], "check spec.agentId" in party.message(name)) == (False, True)
 
 
-async def test_a_later_proposal_is_kept_until_the_annotation_changes(world: World) -> None:
+async def test_a_later_proposal_is_kept_until_the_annotation_changes(world):
     party = Party(world, ada=NEW)
     party.annotations = {"agentworld.dev/reapply": "1"}
     await party.reaches(ada="KeyAssigned")
@@ -124,7 +122,7 @@ async def test_a_later_proposal_is_kept_until_the_annotation_changes(world: Worl
 
 
 @pytest.mark.parametrize("earlier", [PATCH, {"agent_keys": {"ada": OTHER}}], ids=["no key", "earlier key"])
-async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, tmp_path: Path, earlier: Any) -> None:
+async def test_a_restore_to_an_earlier_height_is_not_drift(world, tmp_path, earlier):
     (tmp_path / "restored").mkdir()
     restored = World(tmp_path / "restored", ())
     await restored.start()
@@ -141,7 +139,7 @@ async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, tmp_pat
         await restored.stop()
 
 
-async def test_a_hundred_changes_share_two_proposals_beside_a_deployment(world: World) -> None:
+async def test_a_hundred_changes_share_two_proposals_beside_a_deployment(world):
     party = Party(world, **{f"a{number}": NEW if number < 99 else BAN for number in range(100)})
     reasons, deployment = await asyncio.gather(party.step(), ControlPlane(world).step(FIRST))
     assert (set(reasons.values()), deployment.reason) == ({"KeyAssigned", "AgentBanned"}, "Active")
@@ -149,9 +147,7 @@ async def test_a_hundred_changes_share_two_proposals_beside_a_deployment(world: 
     assert party.statuses["a99"]["sinceHeight"] < party.statuses["a98"]["sinceHeight"], "a ban comes first"
 
 
-async def test_a_ban_that_another_signer_applies_during_a_pass_is_seen(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_ban_that_another_signer_applies_during_a_pass_is_seen(world, monkeypatch):
     party = Party(world, **{f"a{number:03}": BAN for number in range(130)})
     read_governance, rounds = assign.read_governance, itertools.count()
 
@@ -165,16 +161,14 @@ async def test_a_ban_that_another_signer_applies_during_a_pass_is_seen(
     assert await world.proposals() == ["applied"] * 3
 
 
-async def test_keys_beyond_the_next_proposal_say_that_signatures_are_missing(
-    world: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_keys_beyond_the_next_proposal_say_that_signatures_are_missing(world, monkeypatch):
     monkeypatch.setattr(plan, "MAX_OWN_PROPOSALS", 1)
     await world.set_governance("gov", "two", threshold=2)
     party = Party(world, **{f"a{number:03}": BAN for number in range(130)})
     await party.reaches(**dict.fromkeys(party.wanted, "SignaturesMissing"))
 
 
-async def test_a_refused_key_does_not_hold_up_the_other_changes(world: World) -> None:
+async def test_a_refused_key_does_not_hold_up_the_other_changes(world):
     party = Party(world, ada=signer("gov").public_key, bob=BAN)
     await party.reaches(ada="DryRunFailed", bob="AgentBanned")
     assert "is a governance key" in party.message()
@@ -196,9 +190,7 @@ async def run_commands(world: World, message: str, key: Path) -> None:
 
 
 @pytest.mark.parametrize(("key", "reason"), [(BAN, "AgentBanned"), (NEW, "KeyAssigned")], ids=["ban", "key"])
-async def test_the_commands_in_the_status_work_with_an_offline_key(
-    world: World, tmp_path: Path, key: bytes | None, reason: str
-) -> None:
+async def test_the_commands_in_the_status_work_with_an_offline_key(world, tmp_path, key, reason):
     keys.save(signer("gov"), tmp_path / "gov.pem")
     party = Party(world, (), ada=key)
     for _ in ("create", "approve"):
@@ -208,7 +200,7 @@ async def test_the_commands_in_the_status_work_with_an_offline_key(
     assert party.statuses["ada"]["sinceHeight"] == world.node.height
 
 
-async def test_the_missing_signer_can_approve_or_reject(world: World, tmp_path: Path) -> None:
+async def test_the_missing_signer_can_approve_or_reject(world, tmp_path):
     await world.set_governance("gov", "two", threshold=2)
     keys.save(signer("two"), tmp_path / "two.pem")
     party = Party(world, ada=BAN)
@@ -224,7 +216,7 @@ async def test_the_missing_signer_can_approve_or_reject(world: World, tmp_path: 
     await party.reaches(ada="AgentBanned")
 
 
-async def test_parties_apply_only_the_changes_that_all_of_them_want(world: World) -> None:
+async def test_parties_apply_only_the_changes_that_all_of_them_want(world):
     await world.set_governance("gov", "two", threshold=2)
     first, second = Party(world, ada=BAN, bob=NEW, cy=BAN), Party(world, ("two",), ada=BAN, bob=OTHER)
     for party in (first, second, first, second, first):
@@ -234,14 +226,14 @@ async def test_parties_apply_only_the_changes_that_all_of_them_want(world: World
     assert await read_record(world.client, KeyRecord, "bob") is None
 
 
-async def test_a_wanted_ban_is_not_signed_together_with_another_change(world: World) -> None:
+async def test_a_wanted_ban_is_not_signed_together_with_another_change(world):
     await world.set_governance("gov", "two", threshold=2)
     await (await world.person()).propose({"agent_keys": {"ada": BAN}, **PATCH})
     await Party(world, ("two",), ada=BAN).step()
     assert (await world.proposals())[0] == "proposed"
 
 
-async def test_deleting_a_resource_withdraws_its_proposal_and_its_approval(world: World) -> None:
+async def test_deleting_a_resource_withdraws_its_proposal_and_its_approval(world):
     await world.set_governance("gov", "two", "three", threshold=3)
     for party in (Party(world, ada=BAN), Party(world, ("two",), ada=BAN)):
         await party.reaches(ada="SignaturesMissing")
@@ -253,7 +245,7 @@ async def test_deleting_a_resource_withdraws_its_proposal_and_its_approval(world
     assert await world.proposals() == ["rejected", "rejected"]
 
 
-async def test_waiting_changes_leave_room_for_other_proposals(world: World, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_waiting_changes_leave_room_for_other_proposals(world, monkeypatch):
     monkeypatch.setattr(plan, "MAX_OWN_PROPOSALS", 2)
     await world.set_governance("gov", "two", threshold=2)
     party = Party(world)
@@ -264,7 +256,7 @@ async def test_waiting_changes_leave_room_for_other_proposals(world: World, monk
     assert [status["proposal"] for status in party.statuses.values()] == [1, 4, 4, 4]
 
 
-async def test_too_many_open_proposals_are_reported(world: World) -> None:
+async def test_too_many_open_proposals_are_reported(world):
     person = await world.fill_with_proposals()
     party = Party(world, ada=BAN)
     await party.reaches(ada="DeploymentRefused")
@@ -273,7 +265,7 @@ async def test_too_many_open_proposals_are_reported(world: World) -> None:
     await party.reaches(ada="AgentBanned")
 
 
-async def test_an_old_protocol_version_names_the_upgrade(tmp_path: Path) -> None:
+async def test_an_old_protocol_version_names_the_upgrade(tmp_path):
     old = World(tmp_path, (), rules=4)
     await old.start()
     try:
@@ -288,7 +280,7 @@ async def test_an_old_protocol_version_names_the_upgrade(tmp_path: Path) -> None
         await old.stop()
 
 
-async def test_a_former_key_is_a_warning_until_it_is_replaced(world: World) -> None:
+async def test_a_former_key_is_a_warning_until_it_is_replaced(world):
     await world.person("ada")
     party = Party(world)
     for key, conditions in ((NEW, []), (signer("ada").public_key, ["KeyReused"]), (OTHER, [])):
@@ -297,7 +289,7 @@ async def test_a_former_key_is_a_warning_until_it_is_replaced(world: World) -> N
         assert party.true_conditions() == ["Ready", *conditions]
 
 
-async def test_the_warning_of_a_former_key_outlasts_a_reapply_until_the_agent_replaces_it(world: World) -> None:
+async def test_the_warning_of_a_former_key_outlasts_a_reapply_until_the_agent_replaces_it(world):
     await world.person("ada")
     await Party(world, ada=NEW).step()
     party, ada = Party(world, ada=signer("ada").public_key), agent("ada")
@@ -313,7 +305,7 @@ async def test_the_warning_of_a_former_key_outlasts_a_reapply_until_the_agent_re
     assert party.true_conditions() == ["Ready"]
 
 
-async def test_inspect_shows_a_ban_but_not_a_reserved_id(world: World) -> None:
+async def test_inspect_shows_a_ban_but_not_a_reserved_id(world):
     await world.person("ada")
 
     async def inspect(*words: object) -> Any:

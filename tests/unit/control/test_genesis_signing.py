@@ -3,8 +3,6 @@
 The hash of a genesis covers its signatures, so a complete genesis must never gain or lose one.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from pathlib import Path
@@ -59,33 +57,33 @@ async def second_round(founders: Founders, founder: CollectingFounder) -> Draft:
     return draft
 
 
-def test_complete_genesis_accepts_no_further_signature(founders: Founders) -> None:
+def test_complete_genesis_accepts_no_further_signature(founders):
     complete = founders.complete("ada", "bo", "cy")
     late = founders.signed("ada", "bo", "cy", "di")
     assert founders.signed("di", draft=complete) == complete
     assert complete.merged(late) == complete
 
 
-def test_incomplete_copy_adopts_a_complete_genesis_unchanged(founders: Founders) -> None:
+def test_incomplete_copy_adopts_a_complete_genesis_unchanged(founders):
     complete = founders.complete("ada", "bo", "cy")
     for copy in (founders.signed("ada", "bo", "cy", "di"), founders.signed("bo", "cy", "di")):
         assert copy.merged(complete).document == complete.document
 
 
-def test_complete_genesis_with_different_content_is_not_adopted(founders: Founders) -> None:
+def test_complete_genesis_with_different_content_is_not_adopted(founders):
     other = Draft(document=dataclasses.replace(founders.draft.document, created_at_ms=2))
     complete = founders.signed("ada", "bo", "cy", "ada", "bo", draft=other)
     assert founders.draft.merged(complete).lacks()
 
 
-async def test_parties_that_sign_concurrently_get_the_same_genesis(founders: Founders) -> None:
+async def test_parties_that_sign_concurrently_get_the_same_genesis(founders):
     founder = CollectingFounder(founders)
     draft = await second_round(founders, founder)
     answers = [await founder.send(founders.signed(name, draft=draft)) for name in ("bo", "di")]
     assert [genesis_hash(answer.document) for answer in answers] == [genesis_hash(await founder.task)] * 2
 
 
-async def test_founder_stores_a_complete_genesis_before_responding(founders: Founders) -> None:
+async def test_founder_stores_a_complete_genesis_before_responding(founders):
     """Otherwise a founder that crashes after the answer would complete another genesis when it is restarted."""
     founder = CollectingFounder(founders)
     answer = await founder.send(founders.signed("bo", draft=await second_round(founders, founder)))
@@ -94,14 +92,14 @@ async def test_founder_stores_a_complete_genesis_before_responding(founders: Fou
     assert founder.stored().document == answer.document
 
 
-async def test_one_signature_on_a_copy_cannot_complete_a_second_genesis(founders: Founders) -> None:
+async def test_one_signature_on_a_copy_cannot_complete_a_second_genesis(founders):
     founder = CollectingFounder(founders)
     draft = await second_round(founders, founder)
     founder.task.cancel()
     assert founders.signed("di", draft=draft).lacks()
 
 
-def test_sign_leaves_a_complete_genesis_unchanged(founders: Founders) -> None:
+def test_sign_leaves_a_complete_genesis_unchanged(founders):
     complete, file = founders.complete("ada", "bo", "cy"), Path("genesis.cbor")
     file.write_bytes(complete.encode())
     result = CliRunner().invoke(app, ["governance", "sign", str(file)])
@@ -109,9 +107,7 @@ def test_sign_leaves_a_complete_genesis_unchanged(founders: Founders) -> None:
     assert genesis_hash(complete.document) in result.output
 
 
-def test_sign_keeps_a_genesis_that_was_completed_during_the_prompt(
-    founders: Founders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_sign_keeps_a_genesis_that_was_completed_during_the_prompt(founders, monkeypatch):
     complete, file = founders.complete("ada", "bo", "cy"), Path("genesis.cbor")
     file.write_bytes(founders.signed("ada", "bo", "cy", "ada").encode())
     monkeypatch.setattr(governance, "confirm", lambda *_: file.write_bytes(complete.encode()))
@@ -120,7 +116,7 @@ def test_sign_keeps_a_genesis_that_was_completed_during_the_prompt(
     assert genesis_hash(complete.document) in result.output
 
 
-def test_two_complete_copies_with_different_hashes_are_refused(founders: Founders) -> None:
+def test_two_complete_copies_with_different_hashes_are_refused(founders):
     copies = {"one.cbor": founders.complete("ada", "bo", "cy"), "two.cbor": founders.complete("bo", "cy", "di")}
     for name, copy in copies.items():
         Path(name).write_bytes(copy.encode())

@@ -3,15 +3,12 @@
 A table maps each observed situation to the conditions that it must produce.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import re
 from collections.abc import Collection, Mapping
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import (
     IN_SYNC,
@@ -203,7 +200,7 @@ HEALTHY = serialized(conditions_of(situation(), {}))
 
 
 @pytest.mark.parametrize("name", SITUATIONS)
-def test_each_situation_has_the_expected_reasons_and_a_message(name: str) -> None:
+def test_each_situation_has_the_expected_reasons_and_a_message(name):
     known, expected = SITUATIONS[name]
     found = conditions_of(situation(**known))
     unusual = {kind: item for kind, item in found.items() if item.reason != "AsExpected"}
@@ -218,13 +215,13 @@ def test_each_situation_has_the_expected_reasons_and_a_message(name: str) -> Non
 
 
 @pytest.mark.parametrize("silent", [NAMES[:2], NAMES])
-def test_quorum_is_reported_lost_only_if_the_world_had_one(silent: list[str]) -> None:
+def test_quorum_is_reported_lost_only_if_the_world_had_one(silent):
     for before, reason in ((HEALTHY, "QuorumLost"), ({}, "Starting")):
         conditions = conditions_of(situation(silent=silent), before)
         assert [conditions[kind].reason for kind in ("Ready", "QuorumAvailable")] == [reason, reason]
 
 
-def test_restore_from_the_bucket_is_a_start_unless_the_world_has_run_here() -> None:
+def test_restore_from_the_bucket_is_a_start_unless_the_world_has_run_here():
     restoring = situation(reached=7, said={name: {**EMPTY, "regaining": True} for name in NAMES})
     assert conditions_of(restoring)["Degraded"].reason == "BlocksLost"
     before: Any = {}
@@ -238,9 +235,7 @@ def test_restore_from_the_bucket_is_a_start_unless_the_world_has_run_here() -> N
     assert conditions_of(failed, before)["Degraded"].reason == "BlocksLost"
 
 
-def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quorum(text_snapshot):
     empty = {"reached": 7, "said": dict.fromkeys(NAMES, EMPTY)}
     text = conditions_of(situation(silent=["aurora-3"], **empty))["Ready"].message
     assert "aurora-3" in text
@@ -248,9 +243,7 @@ def test_blocks_lost_names_unreachable_nodes_and_is_not_reported_without_a_quoru
     assert conditions_of(situation(silent=NAMES[:2], **empty))["Ready"].reason == "QuorumLost"
 
 
-def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blocks(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blocks(text_snapshot):
     older = {"reached": 7, "said": {name: {"head": Head(height=5), "sync_state": "lagging"} for name in NAMES}}
     assert 'continue-at: "5"' in conditions_of(situation(**older))["Ready"].message
     drained = conditions_of(situation(silent=["aurora-3"], **older))["Ready"].message
@@ -259,7 +252,7 @@ def test_continue_at_is_not_suggested_while_an_unreachable_node_may_have_the_blo
     assert "continue-at" not in drained
 
 
-def test_quorum_lost_lists_unreachable_and_lagging_validators_separately(text_snapshot: SnapshotAssertion) -> None:
+def test_quorum_lost_lists_unreachable_and_lagging_validators_separately(text_snapshot):
     """A lagging validator is only waiting for the unreachable ones."""
     now = situation(silent=["aurora-0", "aurora-1", "aurora-3"], said={"aurora-2": {"sync_state": "lagging"}})
     text = conditions_of(now)["Ready"].message
@@ -268,14 +261,14 @@ def test_quorum_lost_lists_unreachable_and_lagging_validators_separately(text_sn
     assert text == text_snapshot
 
 
-def test_revocation_is_reported_as_stalled_if_unconfirmed_for_too_long() -> None:
+def test_revocation_is_reported_as_stalled_if_unconfirmed_for_too_long():
     now = situation(membership=REVOKED)
     waiting = serialized(conditions_of(now), now_ms=NOW_MS - STALLED_MS)
     assert conditions_of(now, waiting)["RevocationsConverged"].reason == "RevocationStalled"
 
 
 @pytest.mark.slow
-def test_degraded_lists_all_faults_with_those_of_the_backend_first() -> None:
+def test_degraded_lists_all_faults_with_those_of_the_backend_first():
     now = situation(silent=["aurora-1"], lost_keys={"MembershipKey x": InvalidField("is gone")})
     degraded = conditions_of(now, found=[true("Degraded", "NodeCrashing", "aurora-1 does not stay up")])["Degraded"]
     says = "aurora-1 does not stay up. Also InvalidKey: MembershipKey x: is gone"
@@ -296,7 +289,7 @@ PLAYERS = {"tokens": [{"name": "players", "role": "Player"}]}
         (None, "Anyone", ("events",), None),
     ],
 )
-def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy) -> None:
+def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy):
     spec = {"network": {"peers": peers}, **({"gateway": {"access": access}} if access else {})}
     reported = {"modules": (ActiveModule(module_id="werewolf", hides=hides),)}
     conditions = merge_findings(evaluate_health(situation(spec=spec, said=dict.fromkeys(NAMES, reported)), {}))
@@ -305,19 +298,19 @@ def test_secrets_that_anyone_can_read_are_a_warning(access, peers, hides, remedy
     assert next(item.status for item in conditions if item.type == "Ready") == "True"
 
 
-def test_secrets_stay_a_warning_while_a_node_has_no_access_policy() -> None:
+def test_secrets_stay_a_warning_while_a_node_has_no_access_policy():
     reported = {"modules": (ActiveModule(module_id="werewolf", hides=("rows",)),)}
     said = {**dict.fromkeys(NAMES, reported), "aurora-2": {**reported, "access_revision": ""}}
     assert "every client of aurora-2 can read" in conditions_of(situation(said=said))["SecretsExposed"].message
 
 
-def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost() -> None:
+def test_a_stall_after_lost_blocks_does_not_claim_that_nothing_is_lost():
     said = {name: {**EMPTY, "progress": STUCK} for name in NAMES}
     assert "No data is lost" in conditions_of(situation(reached=0, said=said))["Moving"].message
     assert "No data is lost" not in conditions_of(situation(reached=7, said=said))["Moving"].message
 
 
-def test_alerts_count_as_delivered_once_no_dead_letter_is_left() -> None:
+def test_alerts_count_as_delivered_once_no_dead_letter_is_left():
     before = conditions_of(situation(dead_letters={"aurora-1": 2}))
     assert before["AlertsDelivered"].reason == "DeadLettersGrowing"
     after = conditions_of(situation(dead_letters={"aurora-1": 0}), serialized(before))
@@ -331,6 +324,6 @@ def test_alerts_count_as_delivered_once_no_dead_letter_is_left() -> None:
         ("AlertsDelivered", "SinkSecretMissing", "DeadLettersGrowing"),
     ],
 )
-def test_a_problem_that_outlasts_its_nodes_is_not_hidden_by_another(kind: str, first: str, lasting: str) -> None:
+def test_a_problem_that_outlasts_its_nodes_is_not_hidden_by_another(kind, first, lasting):
     merged = {item.type: item for item in merge_findings([false(kind, first, "one"), false(kind, lasting, "two")])}
     assert (merged[kind].reason, merged[kind].message) == (first, f"one. Also {lasting}: two")

@@ -1,8 +1,5 @@
 """The limits that a World declares, against a real node."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from typing import Any
 
 from agentworld_client.governance.world_limits import FUEL, STATE
@@ -42,7 +39,7 @@ class ControlPlane:
         )
 
 
-async def test_a_limit_that_a_later_proposal_has_set_is_kept_until_it_is_reapplied(world: World) -> None:
+async def test_a_limit_that_a_later_proposal_has_set_is_kept_until_it_is_reapplied(world):
     plane = ControlPlane(world, "gov")
     assert "AsExpected" in await plane.apply(fuelLimit=MORE, maxStateBytes=2**20)
     assert plane.status.after(Blocked("WorldNotReady", "")) == plane.status
@@ -54,14 +51,14 @@ async def test_a_limit_that_a_later_proposal_has_set_is_kept_until_it_is_reappli
     assert [await limit.read(world.client) for limit in (FUEL, STATE)] == [2 * MORE, 2**20]
 
 
-async def test_a_full_world_can_raise_its_limit(world: World) -> None:
+async def test_a_full_world_can_raise_its_limit(world):
     for name in "abcde":
         await world.act("gov", "object.create", object_id=name, data="x" * 16_000)
     await world.enact(STATE.build_changes(2**16))
     assert "AsExpected" in await ControlPlane(world, "gov").apply(maxStateBytes=2**20)
 
 
-async def test_a_proposal_waits_for_other_keys_and_can_be_rejected_or_withdrawn(world: World) -> None:
+async def test_a_proposal_waits_for_other_keys_and_can_be_rejected_or_withdrawn(world):
     await world.set_governance("gov", "other", threshold=2)
     ours, theirs = ControlPlane(world, "gov"), ControlPlane(world, "other")
     assert f"agentworld proposal fuel-limit {MORE} --key" in await ControlPlane(world).apply(fuelLimit=MORE)
@@ -77,7 +74,7 @@ async def test_a_proposal_waits_for_other_keys_and_can_be_rejected_or_withdrawn(
     assert set(await world.proposals()) == {"rejected", "applied"}
 
 
-async def test_an_older_world_changes_only_its_state_limit(tmp_path: Path) -> None:
+async def test_an_older_world_changes_only_its_state_limit(tmp_path):
     old = World(tmp_path, [], rules=6)
     await old.start()
     try:

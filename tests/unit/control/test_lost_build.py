@@ -1,7 +1,5 @@
 """A control plane that has lost a build does not replace the rules with the build of its own release."""
 
-from __future__ import annotations
-
 from typing import Any
 from unittest import mock
 
@@ -38,7 +36,7 @@ async def step(plane: ControlPlane, module: BuiltModule, **options: Any) -> tupl
     return await plane.step(module, **{"revision": REVISION, "save_build": save_build, **options}), recovered
 
 
-async def test_the_checkpoint_or_the_status_identifies_the_build(world: World, plane: ControlPlane) -> None:
+async def test_the_checkpoint_or_the_status_identifies_the_build(world, plane):
     await step(plane, FIRST, revision=f"{REVISION}old")
     for caller, options in (
         (plane, {"revision": f"{REVISION}old"}),
@@ -51,21 +49,21 @@ async def test_the_checkpoint_or_the_status_identifies_the_build(world: World, p
     assert (state.reason, state.version, recovered) == ("Active", "1.0.1", [])
 
 
-async def test_code_that_equals_the_new_build_is_not_downloaded(world: World, plane: ControlPlane) -> None:
+async def test_code_that_equals_the_new_build_is_not_downloaded(world, plane):
     await step(plane, FIRST)
     with mock.patch.object(GatewayClient, "blob", autospec=True, side_effect=GatewayClient.blob) as download:
         state, recovered = await step(ControlPlane(world), FIRST)
     assert (state.reason, recovered, download.call_count) == ("Active", [], 0)
 
 
-async def test_a_lost_build_does_not_overwrite_drift(world: World, plane: ControlPlane) -> None:
+async def test_a_lost_build_does_not_overwrite_drift(world, plane):
     await step(plane, FIRST)
     await ControlPlane(world).step(counter(3))
     state, recovered = await step(plane, SECOND)
     assert (state.reason, recovered) == ("Drifted", [FIRST.code])
 
 
-async def test_a_released_module_of_the_genesis_stays_until_its_rebuild_is_requested(tmp_path) -> None:
+async def test_a_released_module_of_the_genesis_stays_until_its_rebuild_is_requested(tmp_path):
     released = Released.read(RELEASE_3 / "protected.tar.xz", "auction")
     world, rebuilt = World(tmp_path, [released.module]), released.rebuild()
     await world.start()

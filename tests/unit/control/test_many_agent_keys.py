@@ -1,7 +1,5 @@
 """The work for AgentKeys grows no faster than their number."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from types import SimpleNamespace
@@ -64,7 +62,7 @@ def assignments(count: int) -> list[Request]:
 
 
 @pytest.mark.slow
-async def test_each_key_is_read_a_few_times_and_a_later_ban_needs_few_requests() -> None:
+async def test_each_key_is_read_a_few_times_and_a_later_ban_needs_few_requests():
     ledger, count = CountingLedger(), 16 * MAX_ASSIGNMENTS
     plan = await ledger.assign(assignments(count))
     assert [change.reason for change in plan.changes.values()] == ["KeyAssigned"] * count
@@ -79,7 +77,7 @@ async def test_each_key_is_read_a_few_times_and_a_later_ban_needs_few_requests()
 
 
 @pytest.mark.slow
-async def test_a_slow_world_that_keeps_committing_is_not_blamed_and_the_turn_ends() -> None:
+async def test_a_slow_world_that_keeps_committing_is_not_blamed_and_the_turn_ends():
     ledger = CountingLedger()
     ledger.seconds_per_request = STEP_TIMEOUT_SECONDS / 20
     plan = await run_step(ledger.assign(assignments(8 * MAX_ASSIGNMENTS)), WORLD)
@@ -88,7 +86,7 @@ async def test_a_slow_world_that_keeps_committing_is_not_blamed_and_the_turn_end
 
 
 @pytest.mark.parametrize("share", [0.01, 0.3, 1])
-async def test_records_are_found_among_others_without_listing_them_all(share: float) -> None:
+async def test_records_are_found_among_others_without_listing_them_all(share):
     draw = random.Random(share)
     names = sorted({"".join(draw.choices("09az-", k=draw.randint(0, 5))) + draw.choice("09az") for _ in range(600)})
     stored = {name: KeyRecord(height=number) for number, name in enumerate(names) if draw.random() < 0.8}

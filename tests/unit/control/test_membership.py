@@ -7,15 +7,12 @@ The individual decisions are tested in ``tests/unit/core``. Features of a single
 are tested in ``tests/unit/operator`` and ``tests/unit/supervisor``.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_control.backend import SignedDocuments
@@ -86,7 +83,7 @@ def revoked(*key_ids: str) -> list[dict[str, str]]:
 
 
 @on_all_backends
-async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> None:
+async def test_key_is_rotated_on_request_and_on_schedule(home):
     spec: dict[str, Any] = {"rotation": {"overlap": "1h", "interval": "48h"}}
     await home.begin(world(4), key(**spec))
     home.edit(key(generation=2, **spec))
@@ -104,7 +101,7 @@ async def test_key_is_rotated_on_request_and_on_schedule(home: ControlPlane) -> 
     check_directory_chain(home)
 
 
-async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home: ControlPlane) -> None:
+async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home):
     await home.begin(world(3))
     home.now_ms += 100 * HOUR_MS
     scheduled = world(4)
@@ -118,7 +115,7 @@ async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_valid
     check_directory_chain(home)
 
 
-async def test_governance_key_is_replaced_within_one_epoch(home: ControlPlane) -> None:
+async def test_governance_key_is_replaced_within_one_epoch(home):
     await home.begin(world(1), governance(**HOURLY))
     home.edit(governance(generation=2, **HOURLY))
     await home.settle()
@@ -132,9 +129,7 @@ async def test_governance_key_is_replaced_within_one_epoch(home: ControlPlane) -
 
 
 @pytest.mark.parametrize("replicas", [1, 2])
-async def test_overlapping_generations_of_a_governance_key_end_with_the_next_epoch(
-    home: InMemory, replicas: int
-) -> None:
+async def test_overlapping_generations_of_a_governance_key_end_with_the_next_epoch(home, replicas):
     """Earlier releases kept the old and the new generation valid together for a while."""
     await home.begin(world(1), governance())
     home.edit(governance(generation=2), world(replicas))
@@ -157,7 +152,7 @@ async def test_overlapping_generations_of_a_governance_key_end_with_the_next_epo
 
 
 @on_all_backends
-async def test_validator_joins_once_it_has_caught_up_and_can_rejoin(home: ControlPlane) -> None:
+async def test_validator_joins_once_it_has_caught_up_and_can_rejoin(home):
     await home.begin(world(4))
     home.behind.add("aurora-4")
     home.edit(world(5))
@@ -171,7 +166,7 @@ async def test_validator_joins_once_it_has_caught_up_and_can_rejoin(home: Contro
     check_directory_chain(home)
 
 
-async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose_the_quorum(home: ControlPlane) -> None:
+async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose_the_quorum(home):
     await home.begin(world(3, **CRASH))
     home.away.add("aurora-1")
     home.edit(world(3, consensus={"faultModel": "Byzantine"}))
@@ -183,9 +178,7 @@ async def test_fault_model_is_not_changed_if_the_reachable_validators_would_lose
     assert home.directories[-1].fault_model == "Byzantine"
 
 
-async def test_new_identity_is_not_proposed_while_the_quorum_needs_a_revoked_validator(
-    home: InMemory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_new_identity_is_not_proposed_while_the_quorum_needs_a_revoked_validator(home, monkeypatch):
     async def refuse(*_given: Any) -> None:
         raise InvalidField("has no new key yet")
 
@@ -205,7 +198,7 @@ async def test_new_identity_is_not_proposed_while_the_quorum_needs_a_revoked_val
     assert home.directories[-1].members[1].peer_id == "another"
 
 
-async def test_new_identity_is_not_proposed_together_with_a_forced_revocation(home: InMemory) -> None:
+async def test_new_identity_is_not_proposed_together_with_a_forced_revocation(home):
     await home.begin(world(4))
     home.edit(key(revoked=revoked(home.seen.active["aurora-0"]), annotations={FORCE_REVOKE: "true"}))
     home.identities["aurora-1"] = "another"
@@ -214,7 +207,7 @@ async def test_new_identity_is_not_proposed_together_with_a_forced_revocation(ho
     assert "another" not in [item.members[1].peer_id for item in home.chain.offered]
 
 
-async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(home: ControlPlane) -> None:
+async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(home):
     await home.begin(world(4), governance())
     home.edit(governance("root"), world(4, governance={"keys": [GOVERNANCE, "root"], "threshold": 2}, **CRASH))
     await home.settle()
@@ -231,9 +224,7 @@ async def test_governance_member_and_its_replacement_are_swapped_in_one_epoch(ho
 # Revocation
 
 
-async def test_only_a_node_with_the_active_directory_can_reject_a_revocation(
-    home: InMemory, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_only_a_node_with_the_active_directory_can_reject_a_revocation(home, monkeypatch):
     publish = FakeClient.publish_revocation
 
     async def reject(client: FakeClient, statement: Revocation, *, force: bool) -> Any:
@@ -254,7 +245,7 @@ async def test_only_a_node_with_the_active_directory_can_reject_a_revocation(
     assert [refusal.node for _, refusal in home.seen.refused_revocations] == ["aurora-3"]
 
 
-async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_later(home: ControlPlane) -> None:
+async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_later(home):
     await home.begin(world(7))
     stolen = home.seen.active["aurora-1"]
     home.away.add("aurora-3")
@@ -270,7 +261,7 @@ async def test_revoked_key_is_replaced_and_an_unreachable_node_learns_of_it_late
     check_directory_chain(home)
 
 
-async def test_signed_revocation_spreads_from_one_node_and_a_forged_one_does_not(home: ControlPlane) -> None:
+async def test_signed_revocation_spreads_from_one_node_and_a_forged_one_does_not(home):
     ada = Ed25519Signer(b"a" * 32)
     rules = {"keys": [GOVERNANCE, "ada"]}
     await home.begin(world(4, governance=rules), governance(), governance("ada", publicKey=ada.public_key.hex()))
@@ -285,7 +276,7 @@ async def test_signed_revocation_spreads_from_one_node_and_a_forged_one_does_not
     assert states(home, "aurora-1") == {1: "Revoked", 2: "Active"}
 
 
-async def test_keys_revoked_together_are_all_replaced(home: ControlPlane) -> None:
+async def test_keys_revoked_together_are_all_replaced(home):
     await home.begin(world(7))
     stolen = [home.seen.active[f"aurora-{n}"] for n in (1, 2)]
     home.edit(key("aurora-1", "aurora-1", revoked=revoked(*stolen)))
@@ -294,7 +285,7 @@ async def test_keys_revoked_together_are_all_replaced(home: ControlPlane) -> Non
     assert trusted(home)["aurora-1"] == trusted(home)["aurora-2"] == [2]
 
 
-async def test_key_of_the_only_validator_is_replaced_before_it_is_revoked(home: ControlPlane) -> None:
+async def test_key_of_the_only_validator_is_replaced_before_it_is_revoked(home):
     await home.begin(world(1))
     stolen = home.seen.active["aurora-0"]
     home.edit(key(revoked=revoked(stolen)))
@@ -305,7 +296,7 @@ async def test_key_of_the_only_validator_is_replaced_before_it_is_revoked(home: 
     assert states(home) == {1: "Revoked", 2: "Active"}
 
 
-async def test_key_needed_for_the_quorum_during_an_outage_is_replaced_before_it_is_revoked(home: ControlPlane) -> None:
+async def test_key_needed_for_the_quorum_during_an_outage_is_replaced_before_it_is_revoked(home):
     await home.begin(world(4))
     stolen = home.seen.active["aurora-1"]
     home.away.add("aurora-3")
@@ -315,7 +306,7 @@ async def test_key_needed_for_the_quorum_during_an_outage_is_replaced_before_it_
     assert stolen in home.revoked("aurora-0")
 
 
-async def test_many_revocations_are_sent_in_batches_and_unknown_key_ids_are_skipped(home: InMemory) -> None:
+async def test_many_revocations_are_sent_in_batches_and_unknown_key_ids_are_skipped(home):
     await home.begin(world(4))
     made = [signer(f"old {number}") for number in range(150)]
     for number, one in enumerate(made, 2):
@@ -332,7 +323,7 @@ async def test_many_revocations_are_sent_in_batches_and_unknown_key_ids_are_skip
     assert home.seen.revocations.unknown == ("f" * 32,)
 
 
-async def test_key_revoked_before_its_validator_joins_is_replaced_and_blocks_no_rotation(home: ControlPlane) -> None:
+async def test_key_revoked_before_its_validator_joins_is_replaced_and_blocks_no_rotation(home):
     await home.begin(world(4))
     home.behind.add("aurora-4")
     home.edit(world(5))
@@ -345,9 +336,7 @@ async def test_key_revoked_before_its_validator_joins_is_replaced_and_blocks_no_
     assert (states(home, "aurora-4"), trusted(home)["aurora-4"]) == ({1: "Revoked", 2: "Active"}, [2])
 
 
-async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(
-    home: ControlPlane, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(home, text_snapshot):
     await home.begin(world(4), governance())
     first = home.seen.active[GOVERNANCE]
     home.edit(governance(revoked=revoked(first)))
@@ -365,7 +354,7 @@ async def test_last_governance_key_is_revoked_only_with_a_successor_or_by_force(
     assert last in home.revoked("aurora-0")
 
 
-async def test_revoked_governance_key_does_not_sign_if_the_other_keys_suffice(home: ControlPlane) -> None:
+async def test_revoked_governance_key_does_not_sign_if_the_other_keys_suffice(home):
     await home.begin(world(4, governance={"keys": ["one", "two"]}), governance("one"), governance("two"))
     stolen, other = (home.seen.active[name] for name in ("one", "two"))
     home.edit(governance("one", revoked=revoked(stolen)))
@@ -378,7 +367,7 @@ async def test_revoked_governance_key_does_not_sign_if_the_other_keys_suffice(ho
 # Pending membership directories
 
 
-async def test_directory_rejected_by_all_nodes_is_resubmitted_only_after_a_delay(home: ControlPlane) -> None:
+async def test_directory_rejected_by_all_nodes_is_resubmitted_only_after_a_delay(home):
     await home.begin(world(4))
     home.chain.refuses = StateMismatch("is not what follows")
     home.edit(key(generation=2))
@@ -390,7 +379,7 @@ async def test_directory_rejected_by_all_nodes_is_resubmitted_only_after_a_delay
     assert states(home)[2] == "Active"
 
 
-async def test_directory_is_resubmitted_after_an_internal_error_of_the_nodes(home: ControlPlane) -> None:
+async def test_directory_is_resubmitted_after_an_internal_error_of_the_nodes(home):
     await home.begin(world(4))
     home.chain.refuses = GatewayError({"code": "internal", "message": "the disk is full"}, status=500)
     home.edit(key(generation=2))
@@ -402,7 +391,7 @@ async def test_directory_is_resubmitted_after_an_internal_error_of_the_nodes(hom
 
 
 @on_all_backends
-async def test_pending_directory_is_resubmitted_unchanged_after_a_restart_and_an_edit(home: ControlPlane) -> None:
+async def test_pending_directory_is_resubmitted_unchanged_after_a_restart_and_an_edit(home):
     await home.begin(world(4))
     home.behind |= {"aurora-1", "aurora-2"}
     home.edit(key(generation=2))
@@ -417,7 +406,7 @@ async def test_pending_directory_is_resubmitted_unchanged_after_a_restart_and_an
     assert home.directories[1] == waiting, "no epoch gets a second document"
 
 
-async def test_no_second_directory_is_signed_for_an_announced_epoch(home: ControlPlane) -> None:
+async def test_no_second_directory_is_signed_for_an_announced_epoch(home):
     await home.begin(world(4))
     home.edit(key(generation=2))
     while home.chain.announced is None:
@@ -441,7 +430,7 @@ EDITS: dict[str, tuple[int, dict[str, Any]]] = {
 
 
 @pytest.mark.parametrize("edit", few_of(EDITS, 2))
-async def test_crash_before_or_after_any_write_leads_to_the_same_result(edit: str) -> None:
+async def test_crash_before_or_after_any_write_leads_to_the_same_result(edit):
     async def outcome(killed_at: float) -> tuple[Any, int]:
         home = InMemory()
         await home.begin(world(EDITS[edit][0]))

@@ -1,9 +1,6 @@
 """The build of a WorldModule's source, and the output that the operator reads from the build pod's log."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 
@@ -31,7 +28,7 @@ OUTPUT = encode_build_output(BuiltModule(CODE, MANIFEST))
 
 
 @pytest.mark.slow
-def test_the_command_builds_the_same_module_from_files_saved_on_windows(tmp_path: Path) -> None:
+def test_the_command_builds_the_same_module_from_files_saved_on_windows(tmp_path):
     for name, content in TOWN.items():
         (tmp_path / name).write_bytes(b"\xef\xbb\xbf" + content.replace(b"\n", b"\r\n"))
     parameters = {"SIGN": "$(HOME) $$"}
@@ -46,7 +43,7 @@ def test_the_command_builds_the_same_module_from_files_saved_on_windows(tmp_path
     assert raised.type is BuildFailed
 
 
-def test_webassembly_gets_its_description() -> None:
+def test_webassembly_gets_its_description():
     module = build_source({**COUNTER, "counter.description.json": b'{"about": "Counts."}'}, "counter.wasm", {})
     assert b"Counts." in module.code
     assert decode_build_output(encode_build_output(module).replace("\n", "\r\nwarning\n"), "counter") == module
@@ -66,30 +63,30 @@ def test_webassembly_gets_its_description() -> None:
         ({**COUNTER, "manifest.json": b"{"}, "counter.wasm", {}, "^manifest.json: "),
     ],
 )
-def test_an_error_names_its_place(files, entry, parameters, message) -> None:
+def test_an_error_names_its_place(files, entry, parameters, message):
     with pytest.raises(BuildFailed, match=message):
         build_source(files, entry, parameters)
 
 
-def test_missing_truncated_oversized_and_inconsistent_output_is_refused() -> None:
+def test_missing_truncated_oversized_and_inconsistent_output_is_refused():
     wrong = [encode_build_output(BuiltModule(code, MANIFEST)) for code in (b"other", bytes(MAX_OUTPUT_BYTES))]
     for log in ("", b"\xff", OUTPUT[:-9], OUTPUT[:-10], OUTPUT + " " * MAX_OUTPUT_BYTES, *wrong):
         with pytest.raises(NoBuildOutput):
             decode_build_output(log, "counter")
 
 
-def test_a_module_with_another_id_is_refused() -> None:
+def test_a_module_with_another_id_is_refused():
     with pytest.raises(BuildFailed, match="moduleId: counter"):
         decode_build_output(OUTPUT, "town")
 
 
-def test_the_source_hash_covers_all_inputs_but_not_their_order() -> None:
+def test_the_source_hash_covers_all_inputs_but_not_their_order():
     inputs = [(TOWN, "a", {}), (TOWN, "b", {}), (COUNTER, "a", {}), (TOWN, "a", {"A": 1}), (TOWN, "a", {"A": True})]
     assert len({source_hash(*item) for item in inputs}) == len(inputs)
     assert source_hash(dict(reversed(TOWN.items())), "a", {}) == source_hash(TOWN, "a", {})
 
 
-def test_the_warnings_in_a_log_are_limited_and_validated() -> None:
+def test_the_warnings_in_a_log_are_limited_and_validated():
     log = encode_build_output(BuiltModule(CODE, MANIFEST, warnings=("x" * 2000,) * 20))
     assert decode_build_output(log, "counter").warnings == ("x" * 1024,) * 16
     with pytest.raises(NoBuildOutput, match="warnings"):

@@ -1,7 +1,5 @@
 """Level-based module deployment, against a real node with the WebAssembly sandbox."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
@@ -171,7 +169,7 @@ def plane(world: World) -> ControlPlane:
     return ControlPlane(world)
 
 
-async def test_edit_revert_deletion_and_recreation_keep_the_state(world: World, plane: ControlPlane) -> None:
+async def test_edit_revert_deletion_and_recreation_keep_the_state(world, plane):
     first = await plane.reaches("Active", FIRST)
     assert (first.version, first.since_height, first.proposal) == ("1.0.0", world.node.height, 1)
     assert first.for_clients == ("counter: the action counter.add is added",)
@@ -185,7 +183,7 @@ async def test_edit_revert_deletion_and_recreation_keep_the_state(world: World, 
     assert await world.client.module_state("counter") == state
 
 
-async def test_a_parameter_changes_python_rules(world: World, plane: ControlPlane) -> None:
+async def test_a_parameter_changes_python_rules(world, plane):
     rules = b"from agentworld import on\nfrom rates import BASE\nTAX = 1\n@on('town.pay')\ndef pay(state, action):\n"
     files = {"town.py": rules + b"    state['paid'] = state.get('paid', 0) + BASE + TAX\n", "rates.py": b"BASE = 100\n"}
     for parameters in ({}, {"TAX": 20}):
@@ -195,7 +193,7 @@ async def test_a_parameter_changes_python_rules(world: World, plane: ControlPlan
 
 
 @pytest.mark.parametrize("names", [("gov",), ("gov", "b")])
-async def test_a_kill_after_each_action_repeats_nothing(world: World, monkeypatch: pytest.MonkeyPatch, names) -> None:
+async def test_a_kill_after_each_action_repeats_nothing(world, monkeypatch, names):
     kinds = []
 
     async def commit_one(client: Any, actions: Any) -> None:
@@ -216,7 +214,7 @@ async def test_a_kill_after_each_action_repeats_nothing(world: World, monkeypatc
     await plane.reaches("Inactive", None)
 
 
-async def test_manual_approval_waits_for_a_person_or_for_automatic(world: World, plane: ControlPlane) -> None:
+async def test_manual_approval_waits_for_a_person_or_for_automatic(world, plane):
     state = await plane.reaches("ApprovalPending", FIRST, manual=True)
     assert (state.commands, true_conditions(state)) == (("agentworld proposal approve 1",), ["Reconciling"])
     assert state.for_clients
@@ -227,7 +225,7 @@ async def test_manual_approval_waits_for_a_person_or_for_automatic(world: World,
     assert await world.proposals() == ["applied"] * 2
 
 
-async def test_superseded_proposals_are_rejected_but_not_those_of_other_modules(world: World, plane) -> None:
+async def test_superseded_proposals_are_rejected_but_not_those_of_other_modules(world, plane):
     await ControlPlane(world).reaches("ApprovalPending", counter(1, module_id="other"), manual=True)
     await plane.reaches("ApprovalPending", FIRST, manual=True)
     await plane.reaches("ApprovalPending", SECOND, manual=True)
@@ -235,7 +233,7 @@ async def test_superseded_proposals_are_rejected_but_not_those_of_other_modules(
     assert await world.proposals() == ["shadowed", "rejected", "rejected"]
 
 
-async def test_parties_approve_one_proposal_only_if_they_build_the_same_code(world: World, plane) -> None:
+async def test_parties_approve_one_proposal_only_if_they_build_the_same_code(world, plane):
     await world.set_governance("gov", "b", threshold=2)
     other = ControlPlane(world, ["b"])
     state = await plane.reaches("SignaturesMissing", FIRST)
@@ -251,7 +249,7 @@ async def test_parties_approve_one_proposal_only_if_they_build_the_same_code(wor
     assert set(await world.proposals()) == {"applied", "rejected"}
 
 
-async def test_a_proposal_with_additional_changes_is_left_alone(world: World, plane: ControlPlane) -> None:
+async def test_a_proposal_with_additional_changes_is_left_alone(world, plane):
     person = await world.person()
     await person.publish(FIRST.code)
     await person.shadow(await person.propose({**await person.changes_for(FIRST.manifest, activate=True), **PATCH}))
@@ -259,7 +257,7 @@ async def test_a_proposal_with_additional_changes_is_left_alone(world: World, pl
     assert await world.proposals() == ["shadowed", "applied"]
 
 
-async def test_without_a_key_the_shown_commands_complete_the_change(world: World, tmp_path: Path, monkeypatch) -> None:
+async def test_without_a_key_the_shown_commands_complete_the_change(world, tmp_path, monkeypatch):
     plane = ControlPlane(world, [])
     monkeypatch.chdir(tmp_path)
     keys.save(signer("gov"), tmp_path / "gov.pem")
@@ -277,7 +275,7 @@ async def test_without_a_key_the_shown_commands_complete_the_change(world: World
 
 
 @pytest.mark.parametrize("was_approved", [False, True])
-async def test_a_rotated_key_completes_the_deployment(world: World, plane: ControlPlane, was_approved: bool) -> None:
+async def test_a_rotated_key_completes_the_deployment(world, plane, was_approved):
     await plane.step(FIRST, manual=True)
     if was_approved:
         await (await world.person()).approve(1)
@@ -287,14 +285,14 @@ async def test_a_rotated_key_completes_the_deployment(world: World, plane: Contr
     assert await world.proposals() == (["rejected", "applied"] if was_approved else ["applied"])
 
 
-async def test_a_proposal_with_a_stale_base_is_replaced(world: World, plane: ControlPlane) -> None:
+async def test_a_proposal_with_a_stale_base_is_replaced(world, plane):
     await plane.step(FIRST, manual=True)
     await world.enact(PATCH)
     await plane.reaches("Active", FIRST)
     assert await world.proposals() == ["rejected", "applied", "applied"]
 
 
-async def test_modules_that_are_deployed_concurrently_all_become_active(world: World) -> None:
+async def test_modules_that_are_deployed_concurrently_all_become_active(world):
     planes = [(ControlPlane(world), counter(edit, module_id=f"m{edit}")) for edit in range(3)]
     for _ in planes:
         states = await asyncio.gather(*(plane.step(module) for plane, module in planes))
@@ -302,7 +300,7 @@ async def test_modules_that_are_deployed_concurrently_all_become_active(world: W
     assert all(state.is_done for state in states)
 
 
-async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world: World, plane: ControlPlane) -> None:
+async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world, plane):
     module = counter(1, required_caps=["mail"])
     state = await plane.reaches("DryRunFailed", module)
     assert ("no capability mail" in state.detail, true_conditions(state)) == (True, ["Stalled"])
@@ -310,7 +308,7 @@ async def test_a_failed_dry_run_is_repeated_only_after_its_cause_changes(world: 
     assert (await plane.reaches("Active", module)).proposal == 1
 
 
-async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World, tmp_path) -> None:
+async def test_dev_closes_a_proposal_that_fails_its_dry_run(world, tmp_path):
     author = agent("gov")
     author.actor_id = submit.create_helpers(author.signer, DEV_AGENT_PREFIX)[0].agent_id
     session = DevSession(
@@ -323,28 +321,28 @@ async def test_dev_closes_a_proposal_that_fails_its_dry_run(world: World, tmp_pa
     assert await session._activate(ModuleFile(CODE, MANIFEST), tmp_path) == ("1.0.0", None)
 
 
-async def test_a_refused_upload_is_not_repeated(plane: ControlPlane, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_refused_upload_is_not_repeated(plane, monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(apply, "MAX_TOTAL_BYTES", 1)
         assert (await plane.reaches("DeploymentRefused", FIRST)).code == "too_large"
     await plane.reaches("Active", FIRST, revision="again")
 
 
-async def test_the_limit_of_open_proposals_is_reported(world: World, plane: ControlPlane) -> None:
+async def test_the_limit_of_open_proposals_is_reported(world, plane):
     person = await world.fill_with_proposals()
     await plane.reaches("DeploymentRefused", FIRST)
     await person.reject(1, "unused")
     await plane.reaches("Active", FIRST)
 
 
-async def test_a_rejection_by_a_person_holds_until_the_next_revision(world: World, plane: ControlPlane) -> None:
+async def test_a_rejection_by_a_person_holds_until_the_next_revision(world, plane):
     await plane.step(FIRST, manual=True)
     await (await world.person()).reject(1, "not on Friday")
     assert (await plane.reaches("ProposalRejected", FIRST)).detail == "not on Friday"
     await plane.reaches("Active", FIRST, revision="again")
 
 
-async def test_only_a_new_reapply_value_overrides_a_rejection(world: World, plane: ControlPlane) -> None:
+async def test_only_a_new_reapply_value_overrides_a_rejection(world, plane):
     source_hash = content_id(b"source")
     await plane.reaches("ApprovalPending", FIRST, manual=True, revision=f"{source_hash}12")
     await (await world.person()).reject(1, "not on Friday")
@@ -353,7 +351,7 @@ async def test_only_a_new_reapply_value_overrides_a_rejection(world: World, plan
     await plane.reaches("Active", FIRST, revision=f"{source_hash}1")
 
 
-async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world: World, plane: ControlPlane) -> None:
+async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world, plane):
     await plane.step(FIRST)
     await world.set_governance("gov", "b", threshold=2)
     pending = await plane.reaches("SignaturesMissing", None)
@@ -365,7 +363,7 @@ async def test_a_rejected_deactivation_has_a_remedy_that_needs_no_resource(world
 
 
 @pytest.mark.parametrize("saw_activation", [True, False])
-async def test_a_rollback_by_hand_is_drift(world: World, plane: ControlPlane, saw_activation: bool) -> None:
+async def test_a_rollback_by_hand_is_drift(world, plane, saw_activation):
     await plane.step(FIRST)
     pending = await plane.reaches("ApprovalPending", SECOND, manual=True)
     before = status_of(await plane.reaches("Active", SECOND), source_hash="second")
@@ -379,7 +377,7 @@ async def test_a_rollback_by_hand_is_drift(world: World, plane: ControlPlane, sa
 
 
 @pytest.mark.parametrize("module", [FIRST, counter(3)], ids=["revert", "edit"])
-async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, plane, tmp_path: Path, module) -> None:
+async def test_a_restore_to_an_earlier_height_is_not_drift(world, plane, tmp_path, module):
     await plane.step(FIRST)
     await plane.step(SECOND)
     await world.stop()
@@ -396,14 +394,14 @@ async def test_a_restore_to_an_earlier_height_is_not_drift(world: World, plane, 
 
 
 @pytest.mark.parametrize("world", [[FIRST]], indirect=True)
-async def test_a_genesis_module_is_taken_over(world: World, plane: ControlPlane) -> None:
+async def test_a_genesis_module_is_taken_over(world, plane):
     assert (status_of(await plane.reaches("Active", FIRST))["sinceHeight"], world.node.height) == (0, 0)
     await ControlPlane(world).reaches("Active", SECOND)
     await plane.reaches("Drifted", FIRST)
     assert (await plane.reaches("Active", counter(3))).version == "1.0.2"
 
 
-async def test_the_status_is_stable_and_outlasts_a_failed_build_and_a_pause(plane: ControlPlane) -> None:
+async def test_the_status_is_stable_and_outlasts_a_failed_build_and_a_pause(plane):
     state = await plane.reaches("Active", dataclasses.replace(FIRST, warnings=("a.py:1: b",)))
     status = status_of(state, source_hash="first")
     assert true_conditions(state) == ["Ready"]
@@ -416,9 +414,7 @@ async def test_the_status_is_stable_and_outlasts_a_failed_build_and_a_pause(plan
 
 
 @pytest.mark.parametrize("has_proposed", [False, True])
-async def test_deleting_a_deployment_that_never_became_active_keeps_the_running_rules(
-    world: World, has_proposed: bool
-) -> None:
+async def test_deleting_a_deployment_that_never_became_active_keeps_the_running_rules(world, has_proposed):
     running = await ControlPlane(world).reaches("Active", FIRST)
     plane = ControlPlane(world)
     if has_proposed:
@@ -428,7 +424,7 @@ async def test_deleting_a_deployment_that_never_became_active_keeps_the_running_
     assert await world.proposals() == (["applied", "rejected"] if has_proposed else ["applied"])
 
 
-async def test_deletion_deactivates_code_that_was_applied_while_the_control_plane_was_down(world: World) -> None:
+async def test_deletion_deactivates_code_that_was_applied_while_the_control_plane_was_down(world):
     plane, person = ControlPlane(world), await world.person()
     pending = await plane.reaches("ApprovalPending", FIRST, manual=True)
     await person.approve(pending.proposal)
@@ -444,9 +440,7 @@ def described(edit: int, **description: Any) -> BuiltModule:
 
 
 @pytest.mark.parametrize("is_deactivated", [False, True])
-async def test_a_deployment_publishes_a_private_table_only_with_a_migration(
-    world: World, plane: ControlPlane, is_deactivated: bool
-) -> None:
+async def test_a_deployment_publishes_a_private_table_only_with_a_migration(world, plane, is_deactivated):
     await plane.reaches("Active", described(1, private_rows=["hands"]))
     if is_deactivated:
         await plane.reaches("Inactive", None)
@@ -460,9 +454,7 @@ async def test_a_deployment_publishes_a_private_table_only_with_a_migration(
     await plane.reaches("Active", described(3, migrations={"publish hands": {"in_new_worlds": None}}))
 
 
-async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(
-    world: World, plane: ControlPlane
-) -> None:
+async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(world, plane):
     await plane.step(described(1))
     await plane.reaches("Active", described(2, private_rows=["hands"]))
     governor, changes = await world.person(), {"rollback": [{"module_id": "counter", "reason": "a bug"}]}
@@ -474,9 +466,7 @@ async def test_no_step_of_a_proposal_rolls_a_private_table_back_to_a_public_one(
             await step(len(await world.proposals()))
 
 
-async def test_a_rollback_may_remove_a_view_because_it_restores_the_public_state(
-    world: World, plane: ControlPlane
-) -> None:
+async def test_a_rollback_may_remove_a_view_because_it_restores_the_public_state(world, plane):
     await plane.step(described(1))
     await plane.reaches("Active", described(2, view=True))
     await world.enact({"rollback": [{"module_id": "counter", "reason": "a bug"}]})
@@ -505,9 +495,7 @@ async def readers(guest: aiohttp.ClientSession) -> set[str]:
     return names
 
 
-async def test_the_links_to_play_and_to_watch_end_with_the_block_that_activates_secrets(
-    world: World, plane: ControlPlane, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_links_to_play_and_to_watch_end_with_the_block_that_activates_secrets(world, plane, monkeypatch):
     await plane.reaches("Active", described(1))
     async with guest_of(world) as (proxy, guest):
         assert await readers(guest) == {"play", "look", "play_all", "look_all"}
@@ -530,7 +518,7 @@ async def test_the_links_to_play_and_to_watch_end_with_the_block_that_activates_
         assert await readers(guest) == {"play_all", "look_all"}
 
 
-async def test_an_open_socket_of_a_link_to_play_is_closed_when_the_rules_get_secrets(world: World) -> None:
+async def test_an_open_socket_of_a_link_to_play_is_closed_when_the_rules_get_secrets(world):
     await world.person()
     async with guest_of(world) as (_, guest), guest.ws_connect("/invite/play/v1/socket") as connection:
         await ControlPlane(world).reaches("Active", described(1, view=True))

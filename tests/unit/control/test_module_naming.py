@@ -1,7 +1,5 @@
 """The default id of a WorldModule is the one that its source builds to."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_control.modules.naming import choose_module_id
@@ -13,14 +11,14 @@ def chosen(entry: str, **spec: str) -> str:
 
 
 @pytest.mark.parametrize("entry", ["looks.py", "dev_looks.py", "Dev.Looks.py", "_looks__v2_.py", "a-_b.py"])
-def test_a_script_gets_the_id_of_its_build(entry: str) -> None:
+def test_a_script_gets_the_id_of_its_build(entry):
     assert chosen(entry) == module_id_of(entry)
 
 
 @pytest.mark.parametrize("entry", ["looks.wasm", "_.py", ""])
-def test_any_other_entry_gets_the_name_of_the_resource(entry: str) -> None:
+def test_any_other_entry_gets_the_name_of_the_resource(entry):
     assert chosen(entry) == "dev-looks"
 
 
-def test_a_declared_id_wins() -> None:
+def test_a_declared_id_wins():
     assert chosen("looks.py", moduleId="dev-looks") == "dev-looks"

@@ -1,7 +1,5 @@
 """Tests of the parties of a shared world: safety properties, automatic changes, and changes that need approval."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import dataclasses
@@ -12,7 +10,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_cli.app import app
@@ -78,9 +75,7 @@ async def world_with_external_validator(folder: Path) -> tuple[OneMachine, Membe
 # Safety properties
 
 
-async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(
-    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(world, tmp_path, text_snapshot):
     with pytest.raises(RefusedManifests) as caught:
         world["ada"].edit(resource("Validator", "mine", world="ada", validatorId="bo-0"))
     assert "bo-0" in str(caught.value)
@@ -104,9 +99,7 @@ async def test_party_creates_no_key_for_a_validator_that_it_does_not_run(
     assert text == text_snapshot
 
 
-async def test_validators_of_others_are_not_removed_for_being_absent_from_the_manifest(
-    world: SharedWorld, tmp_path: Path
-) -> None:
+async def test_validators_of_others_are_not_removed_for_being_absent_from_the_manifest(world, tmp_path):
     await world.rounds()
     assert (world.members, world.chain.board) == (INITIAL_MEMBERS, {})
     assert all(home.base.settled and home.base.voting == 4 for home in world.parties.values())
@@ -118,9 +111,7 @@ async def test_validators_of_others_are_not_removed_for_being_absent_from_the_ma
     assert len(machine.chain.current.members) == 5
 
 
-async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
-    world: SharedWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(world, tmp_path, text_snapshot):
     with pytest.raises(InvalidField) as caught:
         founded(cards(tmp_path, solo=1))
     assert "solo" in str(caught.value)
@@ -153,7 +144,7 @@ async def test_no_single_party_can_reach_the_quorum_or_the_governance_threshold(
     assert (world.members, world["bo"].waiting()) == (INITIAL_MEMBERS, [])
 
 
-async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
+async def test_private_keys_never_leave_their_party(world):
     world["ada"].edit(key_of("ada", generation=2), governance_of("ada", generation=2))
     seeds = {one.seed for one in (*world["ada"].home.all_signers(), world["ada"].home.identity("ada-0"))}
     texts = {CARD: world["ada"].card().text(), INVITATION: build_invitation(world.chain.current, world.pinned).text()}
@@ -169,9 +160,7 @@ async def test_private_keys_never_leave_their_party(world: SharedWorld) -> None:
     assert not [seed for seed in seeds for data in sent if seed in data or seed.hex().encode() in data]
 
 
-async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(tmp_path, text_snapshot):
     world = SharedWorld(tmp_path)
     check_shared_genesis(world.genesis, world_id="aurora", pinned=world.pinned)
     with pytest.raises(HashMismatch):
@@ -184,18 +173,14 @@ async def test_party_accepts_only_the_pinned_genesis_and_never_creates_one(
     assert str(caught.value) == text_snapshot
 
 
-async def test_genesis_of_a_single_owner_world_is_rejected_as_a_shared_one(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_genesis_of_a_single_owner_world_is_rejected_as_a_shared_one(tmp_path, text_snapshot):
     genesis = OneMachine(tmp_path, declared(own_world(4))).home.genesis()
     with pytest.raises(InvalidField) as caught:
         check_shared_genesis(genesis, world_id="aurora", pinned=genesis_hash(genesis))
     assert str(caught.value) == text_snapshot
 
 
-async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(world, text_snapshot):
     assert world.genesis.parameters.leaseless
     assert [config.lease.kind for home in world.parties.values() for config in home.fleet.configs] == ["none"] * 4
     parameters = dataclasses.replace(world.genesis.parameters, leaseless=False)
@@ -210,7 +195,7 @@ async def test_shared_world_uses_no_lease_and_rejects_a_genesis_with_one(
 # Changes that the parties sign automatically
 
 
-async def test_all_parties_rotate_all_keys_concurrently_without_manual_signatures(world: SharedWorld) -> None:
+async def test_all_parties_rotate_all_keys_concurrently_without_manual_signatures(world):
     for name, home in world.parties.items():
         home.edit(key_of(name, generation=2, **SHORT_OVERLAP), governance_of(name, generation=2))
     await world.rounds(40)
@@ -220,7 +205,7 @@ async def test_all_parties_rotate_all_keys_concurrently_without_manual_signature
 
 
 @pytest.mark.parametrize("kind", ["validator", "governance"])
-async def test_party_revokes_its_own_key_and_gets_a_new_one(world: SharedWorld, kind: str) -> None:
+async def test_party_revokes_its_own_key_and_gets_a_new_one(world, kind):
     home = world["bo"]
     name, manifest = ("bo-0", key_of) if kind == "validator" else ("bo-governance", governance_of)
     stolen = home.home.signers(name)[1].key_id
@@ -238,14 +223,14 @@ def revoke(home: Party) -> str:
     return stolen
 
 
-async def test_concurrent_revocations_by_all_parties_keep_the_quorum(world: SharedWorld) -> None:
+async def test_concurrent_revocations_by_all_parties_keep_the_quorum(world):
     stolen = [revoke(home) for home in world.parties.values()]
     await world.rounds(30)
     assert [item.key_id for item in world.chain.current.revoked] == sorted(stolen)
     assert world.members == {name: [2] for name in INITIAL_MEMBERS}
 
 
-async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_listed(world: SharedWorld) -> None:
+async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_listed(world):
     world["bo"].edit(key_of("bo", generation=2, **SHORT_OVERLAP))
     first, keys = world["bo"].home.signers("bo-0")[1].key_id, [world[name].signer for name in ("ada", "bo", "cy")]
     world["ada"].edit(governance_of("ada", generation=2))
@@ -263,9 +248,7 @@ async def test_revocation_is_signed_again_if_a_signing_key_retires_before_it_is_
     assert [item.key_id for item in world.chain.current.revoked] == [first]
 
 
-async def test_signed_removal_survives_a_revocation_and_the_removed_party_reports_it(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_signed_removal_survives_a_revocation_and_the_removed_party_reports_it(world, text_snapshot):
     world["ada"].sign(world.removing("di"))
     revoke(world["bo"])
     await world.rounds(20)
@@ -277,7 +260,7 @@ async def test_signed_removal_survives_a_revocation_and_the_removed_party_report
     assert world["di"].condition("Progressing")[1] == text_snapshot
 
 
-async def test_new_address_of_a_party_is_used_by_the_others_after_a_restart(world: SharedWorld) -> None:
+async def test_new_address_of_a_party_is_used_by_the_others_after_a_restart(world):
     world["cy"].edit(party("cy", port=4002))
     await world.rounds()
     assert address_of(find_member(world.chain.current, "cy-0")) == "cy.example:4002"
@@ -316,7 +299,7 @@ def overreaching_drafts(world: SharedWorld) -> dict[str, Any]:
     }
 
 
-async def test_drafts_that_affect_other_parties_are_not_signed_automatically(world: SharedWorld) -> None:
+async def test_drafts_that_affect_other_parties_are_not_signed_automatically(world):
     tried = overreaching_drafts(world)
     for document in tried.values():
         world.chain.offer(add_signature(document, world["ada"].signer))
@@ -330,7 +313,7 @@ async def test_drafts_that_affect_other_parties_are_not_signed_automatically(wor
     assert not world["bo"].waiting(), "nobody offers them any more"
 
 
-async def test_paused_party_signs_nothing(world: SharedWorld, text_snapshot: SnapshotAssertion) -> None:
+async def test_paused_party_signs_nothing(world, text_snapshot):
     for name in ("cy", "di"):
         world[name].edit(party(name, paused=True))
     world["ada"].edit(key_of("ada", generation=2))
@@ -342,7 +325,7 @@ async def test_paused_party_signs_nothing(world: SharedWorld, text_snapshot: Sna
 # Changes that administrators must sign
 
 
-async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(world: SharedWorld) -> None:
+async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(world):
     drafts = {"ada": world.removing("di"), "bo": world.removing("ada")}
     for name, draft in drafts.items():
         world[name].sign(draft)
@@ -353,9 +336,7 @@ async def test_each_pending_draft_is_reported_with_the_command_that_signs_it(wor
         assert (says.count(draft.title), other.file_name in says) == (1, False)
 
 
-async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_without_signatures(
-    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_without_signatures(world, monkeypatch):
     async def silent(_self: SharedClient) -> None:
         raise TimedOut("no answer")
 
@@ -373,9 +354,7 @@ async def test_pending_draft_outlasts_a_timeout_of_the_listing_and_expires_witho
     assert not any(home.waiting() for home in world.parties.values())
 
 
-async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
-    world: SharedWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(world, tmp_path, monkeypatch):
     draft, file = world.removing("di").signed(world["ada"].signer), tmp_path / "remove.cbor"
     file.write_bytes(draft.encode())
     monkeypatch.setattr(governance, "world_dir_for_gateway", lambda _gateway: world["ada"].home.folder)
@@ -389,9 +368,7 @@ async def test_draft_submitted_without_a_quorum_reaches_the_other_parties_later(
     assert [one.document for one in world["bo"].waiting()] == [draft.document]
 
 
-async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(world, text_snapshot):
     draft = world.admitting(world.join("eve").card())
     text = draft.missing()
     assert "ada, bo, cy, di" in text
@@ -402,7 +379,7 @@ async def test_missing_signers_are_listed_and_only_they_are_asked_to_sign(
     assert ["Next:" in world[name].condition("Progressing")[1] for name in ("ada", "bo")] == [False, True]
 
 
-async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_sync(world: SharedWorld) -> None:
+async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_sync(world):
     eve = world.join("eve")
     world.chain.behind.add("eve-0")
     world["ada"].sign(world.admitting(eve.card()))
@@ -419,9 +396,7 @@ async def test_new_party_is_admitted_once_the_threshold_has_signed_and_it_is_in_
     assert all(home.base.settled and home.base.voting == 5 for home in world.parties.values())
 
 
-async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_void_it(world, text_snapshot):
     world["ada"].sign(world.removing("di"))
     world["di"].edit(key_of("di", generation=2, **SHORT_OVERLAP))
     world["ada"].edit(governance_of("ada", generation=2))
@@ -439,9 +414,7 @@ async def test_pending_removal_survives_rotations_and_the_leaving_party_cannot_v
     assert world["ada"].condition("FaultTolerant")[1] == text_snapshot
 
 
-async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has_not_signed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has_not_signed(tmp_path, monkeypatch):
     world = await start_world(tmp_path, monkeypatch, (*FOUR, "eve"))
     world["ada"].sign(world.removing("eve"))
     await world.rounds(2)
@@ -459,7 +432,7 @@ async def test_leaving_party_cannot_void_its_removal_with_a_rotation_that_it_has
     assert [len(draft.document.members) for draft in world["bo"].waiting()] == [4]
 
 
-async def test_replayed_admission_does_not_readmit_a_removed_party(world: SharedWorld) -> None:
+async def test_replayed_admission_does_not_readmit_a_removed_party(world):
     admission = world.admitting(world.join("eve").card())
     for make in (lambda: admission, lambda: world.removing("eve")):
         draft = make()
@@ -479,7 +452,7 @@ def replacing(world: SharedWorld, card: Any, *also: str) -> Any:
     return world.draft(DirectoryChanges(members=members, governance=keys))
 
 
-async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotating(world: SharedWorld) -> None:
+async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotating(world):
     new = world.join("new", party("di"))
     world["ada"].sign(replacing(world, new.card()))
     world["di"].edit(key_of("di", generation=2, **SHORT_OVERLAP))
@@ -494,9 +467,7 @@ async def test_compromised_party_is_replaced_although_the_attacker_keeps_rotatin
     assert not world["ada"].waiting(), "it is done, and not carried over once more"
 
 
-async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval(tmp_path, monkeypatch):
     world = await start_world(tmp_path, monkeypatch, ("ada", "bo", "cy"))
     new = world.join("new", party("cy"))
     world["ada"].sign(replacing(world, new.card(), "bo"))
@@ -510,7 +481,7 @@ async def test_automatic_signature_of_a_new_party_does_not_count_as_its_approval
     assert not new.waiting()
 
 
-async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_key(world: SharedWorld) -> None:
+async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_key(world):
     ada, *rest = world.chain.current.members
     world["bo"].sign(world.draft(DirectoryChanges(members=[dataclasses.replace(ada, weight=2), *rest])))
     world["ada"].edit(key_of("ada", generation=2, **SHORT_OVERLAP))
@@ -520,7 +491,7 @@ async def test_weight_change_carried_over_a_rotation_does_not_restore_the_old_ke
     assert world.members["ada-0"] == [2]
 
 
-async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_rotation(world: SharedWorld) -> None:
+async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_rotation(world):
     world["ada"].edit(party("ada", 2), key_of("ada", generation=2, **SHORT_OVERLAP))
     await world.rounds(20)
     assert world.members == INITIAL_MEMBERS | {"ada-0": [2]}
@@ -533,9 +504,7 @@ async def test_adding_a_validator_needs_manual_signatures_and_does_not_block_a_r
 # Status and rolling restarts
 
 
-async def test_status_reports_the_quorum_across_all_parties(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_status_reports_the_quorum_across_all_parties(world, text_snapshot):
     ada = world["ada"]
     world.chain.silent.add("di-0")
     await world.rounds(2)
@@ -554,16 +523,14 @@ async def test_status_reports_the_quorum_across_all_parties(
     assert text == text_snapshot
 
 
-def test_a_connected_member_is_in_sync_only_if_a_node_reports_that() -> None:
+def test_a_connected_member_is_in_sync_only_if_a_node_reports_that():
     status = NodeStatus(sync_state=IN_SYNC, connected_peers=("peer-of-bo",))
     assert in_step([status]) == []
     members = (MemberSeen(node_id="bo-0", connected=True), MemberSeen(node_id="cy-0", connected=True, in_step=True))
     assert in_step([dataclasses.replace(status, members=members)]) == ["cy-0"]
 
 
-async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreachable(world, text_snapshot):
     ada, round_ms = world["ada"], 4 * PARTY_TURN_MS
     world.now_ms += round_ms - world.now_ms % round_ms
     world.chain.silent.add("di-0")
@@ -580,7 +547,7 @@ async def test_validator_restarts_only_in_its_turn_and_while_no_other_is_unreach
     assert ada.fleet.history == ["start ada-0", "stop ada-0", "start ada-0"]
 
 
-def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(tmp_path: Path) -> None:
+def test_restart_turns_of_parties_are_30_seconds_apart_despite_a_minute_of_clock_skew(tmp_path):
     present, directory = list(INITIAL_MEMBERS), SharedWorld(tmp_path).genesis.directory
     seconds = range(2 * 4 * PARTY_TURN_MS // 1000)
     begins = {

@@ -1,7 +1,5 @@
 """Parties that cannot reach each other say so, although the world still has a quorum."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
@@ -9,7 +7,7 @@ import pytest
 
 from agentworld_client.nodes.status import IN_SYNC, NOT_COMPARED, SYNCING, MemberSeen, NodeStatus
 from agentworld_control.party_links import CONNECT_GRACE_MS, check_party_links
-from tests.unit.control.parties import SharedPoller, SharedWorld
+from tests.unit.control.parties import SharedPoller
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
 
 pytestmark = pytest.mark.quick
@@ -30,19 +28,17 @@ ADA = NodeStatus(node_id="ada-0", voting=True, sync_state=IN_SYNC, uptime_ms=CON
         pytest.param({"voting": False}, id="gateway"),
     ],
 )
-def test_only_a_missing_link_between_running_validators_of_two_parties_is_reported(changes: dict[str, Any]) -> None:
+def test_only_a_missing_link_between_running_validators_of_two_parties_is_reported(changes):
     assert len(list(check_party_links([ADA], ["bo-0"]))) == 1
     assert list(check_party_links([dataclasses.replace(ADA, **changes)], ["bo-0"])) == []
 
 
-def test_a_missing_link_is_still_reported_when_it_costs_the_quorum() -> None:
+def test_a_missing_link_is_still_reported_when_it_costs_the_quorum():
     waiting = dataclasses.replace(ADA, sync_state=SYNCING, sync_reason=NOT_COMPARED, sync_kind="no_quorum", lag=0)
     assert len(list(check_party_links([waiting], ["bo-0"]))) == 1
 
 
-async def test_status_names_the_validators_until_they_connect_even_if_a_party_is_absent(
-    world: SharedWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_status_names_the_validators_until_they_connect_even_if_a_party_is_absent(world, monkeypatch):
     ada, report, seen = world["ada"], SharedPoller._report, {"bo-0": RELAYED}
 
     def report_as_seen(poller: SharedPoller, config: Any, genesis: str) -> NodeStatus:

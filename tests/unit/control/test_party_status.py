@@ -1,17 +1,14 @@
 """Tests that a party's status reports unreachable parties, clock skew and open proposals."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import LAGGING, NOT_COMPARED, MemberSeen, OpenProposal
 from agentworld_core.consensus.status import ProgressVerdict
 from agentworld_supervisor.status import WorldState
-from tests.unit.control.parties import Party, SharedWorld
+from tests.unit.control.parties import Party
 from tests.unit.control.test_parties import world as world  # noqa: PLC0414 - a fixture
 
 
@@ -22,9 +19,7 @@ async def status_with(party: Party, **fields: Any) -> WorldState:
     return await party.passes(2)
 
 
-async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(
-    world: SharedWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(world, text_snapshot):
     keys = world["ada"].base.keys
     world.chain.silent.update(("cy-0", "di-0"))
     stalled = ProgressVerdict(state="NoQuorum", message="2 of 4 validators are in touch", stalled=True)
@@ -49,9 +44,7 @@ async def test_lost_quorum_gives_one_note_that_names_the_unreachable_parties(
     ],
     ids=["own_clock", "other_party"],
 )
-async def test_clock_skew_is_reported_in_a_note(
-    world: SharedWorld, offsets_s: tuple[int, ...], expected: str, kind: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_clock_skew_is_reported_in_a_note(world, offsets_s, expected, kind, text_snapshot):
     members = tuple(
         MemberSeen(node_id=name, connected=True, in_step=True, clock_offset_ms=1000 * seconds)
         for name, seconds in zip(("bo-0", "cy-0", "di-0"), offsets_s, strict=True)
@@ -74,9 +67,7 @@ async def test_clock_skew_is_reported_in_a_note(
     ],
     ids=["needs_own_approval", "needs_other_approvals", "needs_dry_run", "approved"],
 )
-async def test_open_proposal_is_reported_with_the_next_command(
-    world: SharedWorld, proposal_state: str, signers: list[str], expected: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_open_proposal_is_reported_with_the_next_command(world, proposal_state, signers, expected, text_snapshot):
     proposal = OpenProposal(number=7, state=proposal_state, key_ids=tuple(world[n].signer.key_id for n in signers))
     state = await status_with(world["ada"], open_proposals=(proposal,))
     (note,) = state.notes

@@ -11,7 +11,6 @@ from typing import Annotated, Any, ClassVar
 
 import cbor2
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core import values
 from agentworld_core.codec import (
@@ -38,7 +37,7 @@ from tests.unit.core.world.agents import register
 KEYS = ("b", "a", "aa", "é", "Z", "", "ab", "ключ", "e\u0301", "a" * 24, "10", "9", "😀")
 
 
-def test_key_order_cache_is_bounded_and_holds_only_small_key_sets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_key_order_cache_is_bounded_and_holds_only_small_key_sets(monkeypatch):
     remembered: dict[tuple[str, ...], tuple[str, ...]] = {}
     monkeypatch.setattr(values, "_key_orders", remembered)
     for number in range(3000):
@@ -63,7 +62,7 @@ def test_encoding_leaves_a_value_as_it_is():
 
 
 @pytest.mark.parametrize("plain", [b"a", 1.5, "a", 1])
-def test_a_subclass_of_a_scalar_type_is_refused(plain: Any):
+def test_a_subclass_of_a_scalar_type_is_refused(plain):
     special = type("Special", (type(plain),), {})(plain)
     for value in (special, [special], {"a": special}):
         with pytest.raises(MalformedEncoding, match="must not contain a value of type Special"):
@@ -129,7 +128,7 @@ def samples() -> list[Any]:
 
 
 @pytest.mark.parametrize("message", samples(), ids=lambda message: type(message).__name__)
-def test_messages_round_trip_identically_on_the_fast_and_checked_paths(message: Any):
+def test_messages_round_trip_identically_on_the_fast_and_checked_paths(message):
     cls = type(message)
     plain = plain_of(message, cls, "")
     assert plan_of(cls).to_plain(message) == plain
@@ -238,7 +237,7 @@ class ExtendedMessage:
         (ExtendedMessage("a", 0, {"b": 1}), [250, "a", 0, {"b": 1}]),
     ],
 )
-def test_trailing_appended_fields_with_default_values_are_omitted(value: ExtendedMessage, plain: list[Any]) -> None:
+def test_trailing_appended_fields_with_default_values_are_omitted(value, plain):
     assert encode(value) == cbor2.dumps(plain)
     assert decode(ExtendedMessage, cbor2.dumps(plain)) == value
 
@@ -246,15 +245,13 @@ def test_trailing_appended_fields_with_default_values_are_omitted(value: Extende
 @pytest.mark.parametrize(
     "plain", [[250, "a", 0], [250, "a", 3, None], [250, "a", False], [250], [250, "a", 3, 4, 5]], ids=repr
 )
-def test_non_canonical_encoding_of_appended_fields_is_rejected(
-    plain: list[Any], text_snapshot: SnapshotAssertion
-) -> None:
+def test_non_canonical_encoding_of_appended_fields_is_rejected(plain, text_snapshot):
     with pytest.raises(MalformedEncoding) as caught:
         decode(ExtendedMessage, cbor2.dumps(plain))
     assert str(caught.value) == text_snapshot
 
 
-def test_appended_fields_must_come_last(text_snapshot: SnapshotAssertion) -> None:
+def test_appended_fields_must_come_last(text_snapshot):
     class Wrong:
         SCHEMA_NUMBER, SCHEMA_NAME, KEEPS_ENCODING = 251, "wrong", False
         size: Annotated[U64, APPENDED] = 0

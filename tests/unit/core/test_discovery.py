@@ -3,7 +3,6 @@
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.discovery import RepublishSchedule, key_of_block, keys_of_blocks, proven_height
 from agentworld_core.errors import InvalidSignature, StateMismatch
@@ -11,13 +10,13 @@ from tests.unit.core.ledger.chains import Chain, make_head
 from tests.unit.core.world.agents import register
 
 
-def test_a_long_history_has_no_more_provider_keys_than_a_short_one() -> None:
+def test_a_long_history_has_no_more_provider_keys_than_a_short_one():
     keys = keys_of_blocks("w1", 1, 10**6)
     assert len(keys) == len(keys_of_blocks("w1", 1, 10**4))
     assert (keys[0], keys[-1]) == (key_of_block("w1", 10**6), key_of_block("w1", 1))
 
 
-def test_provider_keys_cover_256_blocks_each_and_list_the_newest_first() -> None:
+def test_provider_keys_cover_256_blocks_each_and_list_the_newest_first():
     keys = keys_of_blocks("w1", 300, 1024)
     assert keys == [f"/aw/world/w1/blocks/{height}" for height in (1024, 768, 512, 256)]
     assert [key_of_block("w1", height) for height in (1, 255, 256)] == [
@@ -27,13 +26,13 @@ def test_provider_keys_cover_256_blocks_each_and_list_the_newest_first() -> None
     ]
 
 
-def test_key_is_republished_after_its_interval() -> None:
+def test_key_is_republished_after_its_interval():
     said = RepublishSchedule()
     due = [said.due(["a"], now_ms, interval_ms=100, limit=9) for now_ms in (100, 150, 200, 201, 300)]
     assert due == [["a"], [], ["a"], [], ["a"]]
 
 
-def test_new_keys_are_published_first_and_then_the_most_overdue() -> None:
+def test_new_keys_are_published_first_and_then_the_most_overdue():
     said = RepublishSchedule()
     assert said.due(["a", "b", "c"], 0, interval_ms=100, limit=2) == ["a", "b"]
     assert said.due(["a", "b", "c"], 50, interval_ms=100, limit=2) == ["c"]
@@ -41,7 +40,7 @@ def test_new_keys_are_published_first_and_then_the_most_overdue() -> None:
     assert said.due(["c", "b", "a", "d"], 201, interval_ms=100, limit=2) == ["a", "c"]
 
 
-def test_head_is_trusted_only_with_a_valid_certificate_of_a_known_epoch(text_snapshot: SnapshotAssertion) -> None:
+def test_head_is_trusted_only_with_a_valid_certificate_of_a_known_epoch(text_snapshot):
     chain = Chain()
     chain.commit(register("ada"))
     directory = {1: chain.genesis.directory}.get

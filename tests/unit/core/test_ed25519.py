@@ -1,7 +1,5 @@
 """Tests that signature verification always gives OpenSSL's result, even if a faster library is tried first."""
 
-from __future__ import annotations
-
 import functools
 import itertools
 
@@ -49,9 +47,7 @@ SIGNATURES = {
 
 @pytest.mark.parametrize("name", SIGNATURES)
 @pytest.mark.parametrize("quick", [True, False], ids=["with a quicker library", "without"])
-def test_verification_result_does_not_depend_on_the_library(
-    name: str, quick: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_verification_result_does_not_depend_on_the_library(name, quick, monkeypatch):
     if not quick:
         monkeypatch.setattr(signing, "_is_libsodium_strict", lambda: False)
     *case, expected = SIGNATURES[name]
@@ -61,7 +57,7 @@ def test_verification_result_does_not_depend_on_the_library(
 
 
 @pytest.mark.parametrize("point", [_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR])
-def test_small_order_keys_give_the_same_result_as_openssl(point: bytes) -> None:
+def test_small_order_keys_give_the_same_result_as_openssl(point):
     for number in range(16):
         data = bytes([number])
         for first in (_IDENTITY, _OF_ORDER_TWO, _OF_ORDER_FOUR):
@@ -69,14 +65,14 @@ def test_small_order_keys_give_the_same_result_as_openssl(point: bytes) -> None:
             assert verify_bytes(*case) is openssl_accepts(*case)
 
 
-def test_library_that_accepts_more_than_openssl_is_not_used(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_library_that_accepts_more_than_openssl_is_not_used(monkeypatch):
     monkeypatch.setattr(signing, "crypto_sign_open", lambda *_: b"")
     monkeypatch.setattr(signing, "_is_libsodium_strict", signing._is_libsodium_strict.__wrapped__)
     assert not verify_bytes(*COFACTORED)
     assert verify_bytes(KEY, GOOD, DATA)
 
 
-def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fast_library_is_tried_first_and_openssl_only_after_a_rejection(monkeypatch):
     asked: list[bytes] = []
 
     def refuse(_key: bytes, _signature: bytes, data: bytes) -> bool:

@@ -1,7 +1,5 @@
 """Floats have one encoding."""
 
-from __future__ import annotations
-
 import math
 import random
 import struct

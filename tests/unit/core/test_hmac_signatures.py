@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import dataclasses
 import hmac
-from collections.abc import Callable
 
 import pytest
 
@@ -13,7 +12,7 @@ from agentworld_core.errors import InvalidSignature, MalformedEncoding
 from agentworld_core.membership.checkpoints import RevocationCheckpoint, check_checkpoint
 from agentworld_core.membership.directory import DirectoryChanges, check_next_directory, next_directory
 from agentworld_core.membership.revocation import check_revocation
-from agentworld_core.signing import Signer, add_signature, sign, verify
+from agentworld_core.signing import add_signature, sign, verify
 from tests.unit.core.membership.worlds import WORLD, first_directory, signer, statement
 from tests.unit.node.material import agent
 
@@ -53,9 +52,7 @@ class HmacSigner:
         ),
     ],
 )
-def test_hmac_signatures_of_legacy_documents_are_reproduced(
-    key: bytes, said: dict[str, object], signature: str
-) -> None:
+def test_hmac_signatures_of_legacy_documents_are_reproduced(key, said, signature):
     members = {"validators": ["seq-1", "seq-2", "seq-3", "seq-4"], "quorum_threshold": 3}
     document = {"world_id": "w1", "requester_id": "seq-1", **said, **({} if "key_id" in said else members)}
     assert HmacSigner(key, "k1").sign(SELF_DESCRIBED + encode_value(document)).hex() == signature
@@ -85,9 +82,7 @@ ACTION = agent("a").act("agent.move", {"to": [0, 0]})
     ],
     ids=["directory", "revocation", "checkpoint", "action"],
 )
-def test_hmac_signatures_are_rejected_for_every_document_type(
-    kind: type[HmacSigner], name: str, offer: Callable[[Signer], None]
-) -> None:
+def test_hmac_signatures_are_rejected_for_every_document_type(kind, name, offer):
     known = signer(name)
     with pytest.raises((InvalidSignature, MalformedEncoding)):
         offer(kind(known.public_key, known.key_id, known.public_key))

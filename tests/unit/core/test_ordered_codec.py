@@ -1,7 +1,5 @@
 """The values of rules keep their order and their tuples in every message that carries them, and nothing else does."""
 
-from __future__ import annotations
-
 import random
 from typing import Any
 
@@ -58,7 +56,7 @@ def test_an_event_sorts_everything_but_the_values_of_rules():
 
 
 @pytest.mark.parametrize("payload", [{"data": {"b": 1, "a": 2}}, {"data": (1,)}, {"rows": {"t/b": 1, "t/a": 2}}])
-def test_an_event_with_another_order_outside_those_values_is_refused(payload: Any):
+def test_an_event_with_another_order_outside_those_values_is_refused(payload):
     data = encode(WorldEvent(1, 1, "", "sample", payload)).replace(encode_value(payload), encode_ordered(payload))
     with pytest.raises(MalformedEncoding, match="not the canonical encoding"):
         decode(WorldEvent, data)

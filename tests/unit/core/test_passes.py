@@ -1,7 +1,5 @@
 """The validators that a shared world admits although they are not members: by a pass, or by a proposed directory."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 from typing import Any
@@ -53,7 +51,7 @@ def invite(party: str = "ada", current: Directory = FIRST) -> Grant:
     return create_grant(signer(party), current, seed=b"s" * 32, now_ms=NOW_MS)
 
 
-def test_an_invitation_admits_only_the_peer_id_of_its_pass_until_it_expires() -> None:
+def test_an_invitation_admits_only_the_peer_id_of_its_pass_until_it_expires():
     proofs = parse_proofs(invite().issue_pass(GUEST).encode())
     assert rule().admits(GUEST, proofs)
     assert not rule().admits(peer_id("eavesdropper"), proofs)
@@ -61,7 +59,7 @@ def test_an_invitation_admits_only_the_peer_id_of_its_pass_until_it_expires() ->
     assert not rule(now_ms=NOW_MS + DRAFT_LIFETIME_MS).admits(GUEST, proofs)
 
 
-def test_a_pass_cannot_be_made_or_changed_without_the_secrets() -> None:
+def test_a_pass_cannot_be_made_or_changed_without_the_secrets():
     data = base64.b64decode(invite().issue_pass(GUEST))
     changed = [base64.b64encode(data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :]).decode() for at in range(len(data))]
     forged = [
@@ -84,18 +82,18 @@ def test_a_pass_cannot_be_made_or_changed_without_the_secrets() -> None:
     ],
     ids=["admission", "rotation", "new identity", "rotation of the inviter", "removal", "replacement"],
 )
-def test_an_invitation_ends_with_its_key_or_when_any_party_leaves(parties: tuple[str, ...], is_valid: bool) -> None:
+def test_an_invitation_ends_with_its_key_or_when_any_party_leaves(parties, is_valid):
     second, third = directory(2, *parties), directory(3, *parties)
     assert rule(second, third).admits(GUEST, [invite().issue_pass(GUEST)]) == is_valid
     governance = parties[0].split(":")[1] if ":" in parties[0] else "ada"
     assert rule(second, third).admits(GUEST, [invite(governance, second).issue_pass(GUEST)])
 
 
-def test_a_revoked_key_admits_no_peer() -> None:
+def test_a_revoked_key_admits_no_peer():
     assert not rule(revoked=[signer("ada").key_id]).admits(GUEST, [invite().issue_pass(GUEST)])
 
 
-def test_a_party_vouches_for_its_new_identity_until_that_is_replaced_or_the_party_is_removed() -> None:
+def test_a_party_vouches_for_its_new_identity_until_that_is_replaced_or_the_party_is_removed():
     own = [issue_own_pass(signer("bo"), GUEST, world_id=WORLD, now_ms=NOW_MS)]
     assert own == [issue_own_pass(signer("bo"), GUEST, world_id=WORLD, now_ms=NOW_MS + 1000)]
     assert rule(directory(2, "ada", "bo")).admits(GUEST, own)
@@ -104,6 +102,6 @@ def test_a_party_vouches_for_its_new_identity_until_that_is_replaced_or_the_part
     assert not rule(*replaced).admits(GUEST, own)
 
 
-def test_a_proposed_member_is_admitted() -> None:
+def test_a_proposed_member_is_admitted():
     assert not rule().admits(GUEST)
     assert rule(proposed=[directory(2, "ada", "bo", "cy", "guest")]).admits(GUEST)

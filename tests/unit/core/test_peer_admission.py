@@ -1,7 +1,5 @@
 """The peers that a node admits, depending on its access policy, its membership directories and its peers file."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -45,17 +43,17 @@ def chain_at(height: int) -> ChainLinks:
     ],
     ids=["no access file", "open", "a change is pending", "the change is active"],
 )
-def test_peers_that_are_admitted_by_id(policy: AccessPolicy | None, height: int, admitted: tuple[str, ...]) -> None:
+def test_peers_that_are_admitted_by_id(policy, height, admitted):
     admission = build_admission(policy, chain_at(height), listed=[peer_id("listed")], now_ms=0)
     assert tuple(name for name in NAMES if admission.admits(peer_id(name))) == admitted
     assert not admission.needs_relay
 
 
-def test_a_listed_address_without_an_id_admits_no_peer() -> None:
+def test_a_listed_address_without_an_id_admits_no_peer():
     assert not build_admission(CLOSED, chain_at(9), listed=[""], now_ms=0).admits("")
 
 
-def test_a_proof_must_be_for_this_key_and_this_peer() -> None:
+def test_a_proof_must_be_for_this_key_and_this_peer():
     admission, gateway = build_admission(CLOSED, chain_at(9), listed=[], now_ms=0), peer_id("gateway")
     invalid = [
         "",

@@ -1,7 +1,5 @@
 """Tests for peer scores: bans per subject, backoff after failures, adaptive timeouts, and bounded memory."""
 
-from __future__ import annotations
-
 from agentworld_core.peer_scores import DEFAULT_LATENCY, MAX_SCORED_PEERS, MIN_TIMEOUT_MS, PeerScores
 
 
@@ -11,7 +9,7 @@ def banned_for(scores: PeerScores, now: int) -> int:
 
 
 class TestBans:
-    def test_ban_duration_doubles_up_to_a_limit(self) -> None:
+    def test_ban_duration_doubles_up_to_a_limit(self):
         scores, now, lengths = PeerScores(), 0, []
         for _ in range(7):
             scores.ban("p", "head", now, why="forged")
@@ -19,7 +17,7 @@ class TestBans:
             now += lengths[-1]
         assert lengths == [10_000, 20_000, 40_000, 80_000, 160_000, 320_000, 320_000]
 
-    def test_ban_applies_to_one_peer_and_subject_and_records_its_reason(self) -> None:
+    def test_ban_applies_to_one_peer_and_subject_and_records_its_reason(self):
         scores = PeerScores()
         scores.ban("p", "head", 0, why="forged")
         assert scores.is_banned("p", "head", 1)
@@ -27,7 +25,7 @@ class TestBans:
         assert not scores.is_banned("q", "head", 1)
         assert scores.score("p").bans["head"].why == "forged"
 
-    def test_old_bans_do_not_lengthen_a_new_one(self) -> None:
+    def test_old_bans_do_not_lengthen_a_new_one(self):
         scores = PeerScores()
         for _ in range(5):
             scores.ban("p", "head", 0, why="forged")
@@ -37,7 +35,7 @@ class TestBans:
 
 
 class TestRankingAndTimeouts:
-    def test_peers_without_penalties_rank_first_and_banned_peers_last(self) -> None:
+    def test_peers_without_penalties_rank_first_and_banned_peers_last(self):
         scores = PeerScores()
         scores.ban("banned", "head", 100_000, why="forged")
         scores.ban("was banned", "head", 0, why="forged")
@@ -51,7 +49,7 @@ class TestRankingAndTimeouts:
             "banned",
         ]
 
-    def test_backoff_ends_after_its_delay_or_on_a_response(self) -> None:
+    def test_backoff_ends_after_its_delay_or_on_a_response(self):
         scores = PeerScores()
         for _ in range(3):
             scores.record_failure("p", "get", 0, waited_ms=0, why="silent")
@@ -60,7 +58,7 @@ class TestRankingAndTimeouts:
         scores.record_response("p", "get", took_ms=100)
         assert not scores.penalty_rank("p", 3900)[1]
 
-    def test_timeout_adapts_to_the_latency_per_peer_and_request_type(self) -> None:
+    def test_timeout_adapts_to_the_latency_per_peer_and_request_type(self):
         scores = PeerScores()
         unknown = DEFAULT_LATENCY.mean_ms + 4 * DEFAULT_LATENCY.deviation_ms
         assert scores.timeout_ms("p", "get") == unknown
@@ -71,7 +69,7 @@ class TestRankingAndTimeouts:
         assert 2000 <= scores.timeout_ms("p", "get much") < 2100
         assert scores.timeout_ms("q", "get") == unknown
 
-    def test_timeout_grows_after_each_timeout_until_a_response_arrives(self) -> None:
+    def test_timeout_grows_after_each_timeout_until_a_response_arrives(self):
         scores = PeerScores()
         scores.record_response("p", "get", took_ms=10)
         scores.record_failure("p", "get", 0, waited_ms=0, why="the connection broke")
@@ -84,7 +82,7 @@ class TestRankingAndTimeouts:
         assert scores.timeout_ms("p", "get") == MIN_TIMEOUT_MS
 
 
-def test_number_of_scored_peers_is_bounded() -> None:
+def test_number_of_scored_peers_is_bounded():
     scores = PeerScores()
     for number in range(3 * MAX_SCORED_PEERS):
         scores.ban(f"stranger-{number}", "head", number, why="forged")

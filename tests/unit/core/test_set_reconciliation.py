@@ -1,13 +1,10 @@
 """Tests that set reconciliation finds the exact difference of two sets, at a cost proportional to that difference."""
 
-from __future__ import annotations
-
 import random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import MalformedEncoding
 from agentworld_core.set_reconciliation import (
@@ -40,11 +37,11 @@ def compare(theirs: set[int], ours: set[int]) -> tuple[set[int], int]:
 
 @given(LABELS, LABELS, LABELS)
 @settings(max_examples=60)
-def test_the_difference_of_any_two_sets_is_found(common: set[int], theirs: set[int], ours: set[int]) -> None:
+def test_the_difference_of_any_two_sets_is_found(common, theirs, ours):
     assert compare(common | theirs, common | ours)[0] == (common | theirs) ^ (common | ours)
 
 
-def test_transfer_size_is_at_most_40_bytes_per_difference_plus_a_constant() -> None:
+def test_transfer_size_is_at_most_40_bytes_per_difference_plus_a_constant():
     chance = random.Random(5)
     common = {chance.getrandbits(64) for _ in range(10_000)}
     for differences in (1, 20, 400):
@@ -54,17 +51,17 @@ def test_transfer_size_is_at_most_40_bytes_per_difference_plus_a_constant() -> N
         assert cells * CELL_BYTES + differences * LABEL_BYTES <= 2.5 * differences * 16 + 1024
 
 
-def test_shorter_sketch_is_a_prefix_of_a_longer_one() -> None:
+def test_shorter_sketch_is_a_prefix_of_a_longer_one():
     assert sketch(range(100), 500)[:32] == sketch(range(100), 32)
 
 
-def test_random_cells_do_not_decode() -> None:
+def test_random_cells_do_not_decode():
     chance = random.Random(7)
     for size in (1, 32, 2_000):
         assert decode_sketch([chance.getrandbits(96) for _ in range(size)]) is None
 
 
-def test_truncated_cells_are_rejected_and_the_sketch_size_is_capped(text_snapshot: SnapshotAssertion) -> None:
+def test_truncated_cells_are_rejected_and_the_sketch_size_is_capped(text_snapshot):
     with pytest.raises(MalformedEncoding, match=r"12 bytes") as caught:
         unpack_integers(b"x" * 13, CELL_BYTES)
     assert str(caught.value) == text_snapshot

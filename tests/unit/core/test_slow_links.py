@@ -1,7 +1,5 @@
 """A slow link is recognized from the samples of its connection, and a busy or hung process is not mistaken for one."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable
 from typing import Any
@@ -60,7 +58,7 @@ def downloading(second: int) -> dict[str, Any]:
         ),
     ],
 )
-def test_a_lasting_symptom_is_reported_with_its_figures(fields: Fields, description: str) -> None:
+def test_a_lasting_symptom_is_reported_with_its_figures(fields, description):
     assert judge_link(sampled(fields)).describe() == description
 
 
@@ -82,29 +80,29 @@ HEALTHY: dict[str, Fields] = {
 
 
 @pytest.mark.parametrize("fields", HEALTHY.values(), ids=HEALTHY)
-def test_the_link_is_not_blamed(fields: Fields) -> None:
+def test_the_link_is_not_blamed(fields):
     assert judge_link(sampled(fields)) is None
 
 
 @pytest.mark.parametrize("fields", [distant, draining, downloading])
-def test_a_node_that_is_too_busy_to_sample_on_time_blames_no_link(fields: Fields) -> None:
+def test_a_node_that_is_too_busy_to_sample_on_time_blames_no_link(fields):
     *earlier, last = sampled(fields)
     assert judge_link([*earlier, dataclasses.replace(last, at_ms=last.at_ms + 100)]) is not None
     assert judge_link([*earlier, dataclasses.replace(last, at_ms=last.at_ms + 500)]) is None
 
 
 @pytest.mark.parametrize(("fields", "needed"), [(distant, ROUND_TRIP_SAMPLES), (draining, TRANSFER_SAMPLES)])
-def test_a_new_connection_is_not_judged_early(fields: Fields, needed: int) -> None:
+def test_a_new_connection_is_not_judged_early(fields, needed):
     assert [count for count in range(needed + 1) if judge_link(sampled(fields, count))] == [needed]
 
 
-def test_the_description_does_not_change_with_every_measurement() -> None:
+def test_the_description_does_not_change_with_every_measurement():
     one = SlowLink(round_trip_ms=1480, backlog_bytes=960_000, send_rate=120_000)
     other = SlowLink(round_trip_ms=1610, backlog_bytes=1_200_000, send_rate=131_000)
     assert one.describe() == other.describe()
 
 
-def test_a_download_is_described_by_its_rate_and_its_main_source() -> None:
+def test_a_download_is_described_by_its_rate_and_its_main_source():
     def in_turns(second: int) -> dict[str, Any]:
         return {"received_bytes": 125_000 * second, "is_receiving": second % 2 == 0}
 

@@ -1,7 +1,5 @@
 """The record of revoked player tokens, and the bans that lead to it."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 

@@ -3,8 +3,6 @@
 The project's code is only compared against the vectors. This file uses libsodium for Ed25519; the project uses OpenSSL.
 """
 
-from __future__ import annotations
-
 import functools
 import json
 import re
@@ -130,7 +128,7 @@ def plain(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("entry", FILE["messages"], ids=case_of)
-def test_message_vector_has_the_stated_encoding_and_content_id_and_round_trips(entry: dict[str, Any]) -> None:
+def test_message_vector_has_the_stated_encoding_and_content_id_and_round_trips(entry):
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
@@ -144,7 +142,7 @@ def test_message_vector_has_the_stated_encoding_and_content_id_and_round_trips(e
 
 
 @pytest.mark.parametrize("entry", [entry for entry in FILE["messages"] if "signatures" in entry], ids=case_of)
-def test_signature_vector_covers_the_stated_bytes_and_is_reproducible(entry: dict[str, Any]) -> None:
+def test_signature_vector_covers_the_stated_bytes_and_is_reproducible(entry):
     value = entry["value"]
     carriers = votes_of(value) if entry["name"] == "certificate" else [value] * len(entry["signatures"])
     assert len(carriers) == len(entry["signatures"])
@@ -158,7 +156,7 @@ def test_signature_vector_covers_the_stated_bytes_and_is_reproducible(entry: dic
         assert signature["signature"] in entry["encoding"]
 
 
-def test_every_message_type_has_a_vector_and_signed_types_have_a_signed_one() -> None:
+def test_every_message_type_has_a_vector_and_signed_types_have_a_signed_one():
     cases = [entry["name"] for entry in FILE["messages"]]
     signed = {entry["name"] for entry in FILE["messages"] if "signatures" in entry}
     assert set(cases) == set(SCHEMA)
@@ -169,7 +167,7 @@ def test_every_message_type_has_a_vector_and_signed_types_have_a_signed_one() ->
 
 
 @pytest.mark.parametrize("entry", FILE["values"], ids=lambda entry: entry["encoding"][:40])
-def test_schemaless_value_has_the_stated_encoding_and_content_id(entry: dict[str, Any]) -> None:
+def test_schemaless_value_has_the_stated_encoding_and_content_id(entry):
     data = bytes.fromhex(entry["encoding"])
     assert encoded(entry["value"]) == data
     assert content_id(data) == entry["content_id"]
@@ -195,14 +193,14 @@ def rule_value(value: Any) -> tuple[Any, bytes]:
 
 
 @pytest.mark.parametrize("entry", FILE["rule_values"], ids=lambda entry: entry["encoding"][:24])
-def test_value_of_a_rule_has_its_order_and_its_tuples(entry: dict[str, Any]) -> None:
+def test_value_of_a_rule_has_its_order_and_its_tuples(entry):
     value, data = rule_value(entry["value"])
     assert data.hex() == entry["encoding"] == encode_ordered(value).hex()
     assert repr(decode_value(data)) == repr(value)
     assert encode_value(value).hex() == entry["sorted"]
 
 
-def test_hash_references_between_vectors_are_consistent() -> None:
+def test_hash_references_between_vectors_are_consistent():
     """Check the table of hashes in wire-format.md against the vectors that reference each other."""
     values: dict[str, list[dict[str, Any]]] = {name: [] for name in SCHEMA}
     for entry in FILE["messages"]:
@@ -229,7 +227,7 @@ def test_hash_references_between_vectors_are_consistent() -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["unverifiable"], ids=lambda entry: entry["why"])
-def test_invalid_signature_vectors_do_not_verify(entry: dict[str, str]) -> None:
+def test_invalid_signature_vectors_do_not_verify(entry):
     key, data, signature = (bytes.fromhex(entry[name]) for name in ("public_key", "signed_bytes", "signature"))
     with pytest.raises(BadSignatureError):
         VerifyKey(key).verify(data, signature)
@@ -237,13 +235,13 @@ def test_invalid_signature_vectors_do_not_verify(entry: dict[str, str]) -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["edge_signatures"], ids=lambda entry: entry["why"])
-def test_edge_case_signatures_have_the_stated_result(entry: dict[str, Any]) -> None:
+def test_edge_case_signatures_have_the_stated_result(entry):
     key, data, signature = (bytes.fromhex(entry[name]) for name in ("public_key", "signed_bytes", "signature"))
     assert verify_bytes(key, signature, data) is entry["verifies"]
 
 
 @pytest.mark.parametrize("entry", FILE["judged_blocks"], ids=lambda entry: entry["why"])
-async def test_block_vectors_are_accepted_or_rejected_as_stated(entry: dict[str, Any]) -> None:
+async def test_block_vectors_are_accepted_or_rejected_as_stated(entry):
     """The blocks are verified from their bytes alone, as `agentworld verify` does."""
     genesis = next(item for item in FILE["messages"] if item["case"] == "the genesis document")
     blocks = [*FILE["blocks"][: entry["after"]], entry["bundle"]]
@@ -259,20 +257,20 @@ async def test_block_vectors_are_accepted_or_rejected_as_stated(entry: dict[str,
 
 
 @pytest.mark.parametrize("entry", FILE["wrong_genesis"], ids=lambda entry: entry["why"])
-def test_invalid_genesis_vectors_are_rejected(entry: dict[str, Any]) -> None:
+def test_invalid_genesis_vectors_are_rejected(entry):
     with pytest.raises(VerificationFailed) as caught:
         Verifier(decode(Genesis, bytes.fromhex(entry["genesis"])))
     assert (caught.value.place, caught.value.cause_code) == (f"genesis.{entry['place']}", entry["code"])
 
 
-async def test_sample_archive_contains_the_block_vectors() -> None:
+async def test_sample_archive_contains_the_block_vectors():
     path = DOCS / FILE["archive"]["file"]
     assert content_id(path.read_bytes()) == FILE["archive"]["archive_hash"]
     with ArchiveSource(path) as source:
         assert [encode(bundle).hex() for bundle in await source.blocks(1)] == FILE["blocks"]
 
 
-def test_key_hash_and_wire_code_vectors_are_correct() -> None:
+def test_key_hash_and_wire_code_vectors_are_correct():
     for entry in FILE["hashes"]:
         assert content_id(bytes.fromhex(entry["bytes"])) == entry["content_id"]
     for entry in FILE["keys"]:
@@ -287,7 +285,7 @@ def test_key_hash_and_wire_code_vectors_are_correct() -> None:
 
 
 @pytest.mark.parametrize("entry", FILE["refusals"], ids=lambda entry: f"{entry['decode_as']}: {entry['why']}")
-def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, Any]) -> None:
+def test_codec_rejects_invalid_encodings_with_the_stated_code(entry):
     data = bytes.fromhex(entry["encoding"])
     limit = {"limit": entry["limit"]} if "limit" in entry else {}
     name = entry["decode_as"]
@@ -297,7 +295,7 @@ def test_codec_rejects_invalid_encodings_with_the_stated_code(entry: dict[str, A
     assert caught.value.code == entry["code"]
 
 
-def test_worked_example_in_the_docs_matches_its_vector() -> None:
+def test_worked_example_in_the_docs_matches_its_vector():
     text = (DOCS / "wire-format.md").read_text(encoding="utf-8")
     example = text[text.index("<!-- example: generated") : text.index("<!-- end of example")]
     entry = next(entry for entry in FILE["messages"] if entry["name"] == "action")
@@ -310,7 +308,7 @@ def test_worked_example_in_the_docs_matches_its_vector() -> None:
     assert signature[64:] in example
 
 
-def test_id_patterns_in_the_docs_match_the_code() -> None:
+def test_id_patterns_in_the_docs_match_the_code():
     text = (DOCS / "wire-format.md").read_text(encoding="utf-8")
     said = dict(re.findall(r"^\| (id|kind|content id|key id) \| `([^`]+)`", text, flags=re.MULTILINE))
     assert said == {
@@ -321,7 +319,7 @@ def test_id_patterns_in_the_docs_match_the_code() -> None:
     }
 
 
-def test_the_proof_of_a_key_change_is_the_new_keys_signature_of_the_documented_bytes() -> None:
+def test_the_proof_of_a_key_change_is_the_new_keys_signature_of_the_documented_bytes():
     vector = FILE["rekey"]
     parts = [vector["world_id"], vector["agent_id"], bytes.fromhex(vector["old_public_key"])]
     signed = b"agentworld/v1/rekey\0" + cbor2.dumps(parts)

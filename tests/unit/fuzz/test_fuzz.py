@@ -1,7 +1,5 @@
 """A few seconds of fuzzing as part of the test suite. ``make fuzz`` runs longer."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.unit.fuzz.decoders import Decoder, decoders
@@ -15,18 +13,18 @@ def decoder(request: pytest.FixtureRequest) -> Decoder:
     return decoders()[request.param]
 
 
-def test_the_unmodified_seeds_are_accepted(decoder: Decoder) -> None:
+def test_the_unmodified_seeds_are_accepted(decoder):
     outcome = Outcome()
     for seed in decoder.seeds:
         check_input(decoder, seed, outcome)
     assert outcome.accepted == len(decoder.seeds) or decoder.name == "error in a reply", outcome
 
 
-def test_a_mutated_input_raises_a_typed_error_or_round_trips_unchanged(decoder: Decoder) -> None:
+def test_a_mutated_input_raises_a_typed_error_or_round_trips_unchanged(decoder):
     assert fuzz(decoder, seed=0, count=INPUTS).inputs == INPUTS
 
 
-def test_the_fuzzer_detects_a_buggy_decoder_and_prints_how_to_reproduce_it() -> None:
+def test_the_fuzzer_detects_a_buggy_decoder_and_prints_how_to_reproduce_it():
     def careless(data: bytes) -> bytes:
         return bytes([data[3]])
 

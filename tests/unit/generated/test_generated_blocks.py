@@ -80,7 +80,7 @@ class CountingSandbox:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_every_generated_block_satisfies_the_kernel_invariants(seed: int) -> None:
+def test_every_generated_block_satisfies_the_kernel_invariants(seed):
     reached: Counter[str] = Counter()
     for block in generate_blocks(seed, CountingSandbox(reached)):
         print(f"height {block.bundle.block.height}: {len(block.bundle.batch.actions)} actions")

@@ -1,7 +1,5 @@
 """The ``agent.leave`` action, submitted to a running node from Python and from JavaScript."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.agent import connect

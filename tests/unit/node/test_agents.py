@@ -1,7 +1,5 @@
 """Agent programs against a running node: one client, concurrent clients of one agent, and a node restart."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import runpy
@@ -9,7 +7,6 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import connect
 from agentworld_client.errors import ActionNotTaken, OutcomeUnknown
@@ -22,7 +19,7 @@ from agentworld_supervisor.ports import free_port
 from tests.readme import code_block
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.world.agents import signer
-from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.unit.node.running import RunningNode
 from tests.waiting import eventually
 
 ROOT = Path(__file__).parents[3]
@@ -30,9 +27,7 @@ EXAMPLE = ROOT / "examples" / "agents" / "walker.py"
 GUIDE = "docs/guides/python-agents.md"
 
 
-async def test_agent_gets_receipts_and_errors_for_its_actions(
-    node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_agent_gets_receipts_and_errors_for_its_actions(node, tmp_path, text_snapshot):
     save(signer("ada"), tmp_path / "ada.pem")
     async with connect(node.url, key=str(tmp_path / "ada.pem"), agent="ada") as ada:
         with pytest.raises(ActionNotTaken, match=r"the agent ada is not registered; call register\(\) first"):
@@ -62,9 +57,7 @@ async def test_agent_gets_receipts_and_errors_for_its_actions(
             await eve.register()
 
 
-async def test_agent_without_a_key_gets_one_stored_key_per_world(
-    node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_agent_without_a_key_gets_one_stored_key_per_world(node, tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     for position in ([0, 0], [1, 1]):
         async with connect(node.url, agent="ada") as ada:
@@ -89,7 +82,7 @@ async def read_genesis(node: RunningNode) -> Genesis:
         return await client.genesis()
 
 
-async def test_past_events_are_read_without_following_and_filtered_by_kind(node: RunningNode) -> None:
+async def test_past_events_are_read_without_following_and_filtered_by_kind(node):
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         assert [event async for event in ada.events(follow=False)] == []
         await ada.register()
@@ -101,7 +94,7 @@ async def test_past_events_are_read_without_following_and_filtered_by_kind(node:
         assert found == ["agent.registered", "agent.moved", "agent.moved", "agent.moved"]
 
 
-async def test_concurrent_clients_of_one_agent_commit_each_action_exactly_once(node: RunningNode) -> None:
+async def test_concurrent_clients_of_one_agent_commit_each_action_exactly_once(node):
     async def program(number: int) -> None:
         async with connect(node.url, key=signer("ada"), agent="ada") as ada:
             await ada.register()
@@ -115,7 +108,7 @@ async def test_concurrent_clients_of_one_agent_commit_each_action_exactly_once(n
     assert all([body[1] for body in bodies if body[0] == number] == [*range(5)] for number in range(8))
 
 
-async def test_action_with_unknown_outcome_can_be_resubmitted(node: RunningNode) -> None:
+async def test_action_with_unknown_outcome_can_be_resubmitted(node):
     async with connect(node.url, key=signer("ada"), agent="ada", patience=0) as ada:
         await ada.register()
         async with scripted(hang_up) as gateway:
@@ -127,9 +120,7 @@ async def test_action_with_unknown_outcome_can_be_resubmitted(node: RunningNode)
         assert first == again
 
 
-async def test_connect_reports_a_missing_key_file_or_an_invalid_address(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_connect_reports_a_missing_key_file_or_an_invalid_address(tmp_path, text_snapshot):
     with pytest.raises(NotFound, match="keys generate"):
         async with connect(key=tmp_path / "none.pem", agent="ada"):
             pass
@@ -140,9 +131,7 @@ async def test_connect_reports_a_missing_key_file_or_an_invalid_address(
     assert str(caught.value) == text_snapshot
 
 
-async def test_walker_example_answers_every_message_across_node_restarts(
-    alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_walker_example_answers_every_message_across_node_restarts(alone, tmp_path, monkeypatch):
     port = free_port()
     (node,) = await alone.start("v0", http_port=port)
     monkeypatch.setenv("AGENTWORLD_GATEWAY", node.url)
@@ -168,9 +157,7 @@ async def test_walker_example_answers_every_message_across_node_restarts(
     await asyncio.gather(example, return_exceptions=True)
 
 
-async def test_program_in_the_agents_guide_prints_its_events(
-    node: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_program_in_the_agents_guide_prints_its_events(node, tmp_path, monkeypatch, capsys):
     program = code_block("Write an agent in Python", "python", page=GUIDE)
     program = program.replace("http://127.0.0.1:8080", node.url).replace("asyncio.run(main())", "")
     (tmp_path / "guide.py").write_text(program, encoding="utf-8")

@@ -1,13 +1,10 @@
 """Audit log entries of running nodes: membership directories, revocations, refusals and revocation comparisons."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_core.codec import encode
@@ -36,7 +33,7 @@ async def audit_entries(world: MemoryWorld, name: str, kind: str) -> list[dict[s
     return [entry for entry in entries if entry["kind"] == kind]
 
 
-async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp_path: Path) -> None:
+async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp_path):
     async with memory_world(Material(tmp_path)) as world:
         genesis = world.material.genesis
         following = next_epoch(genesis.directory)
@@ -55,9 +52,7 @@ async def test_every_node_logs_directories_and_revocations_with_their_signer(tmp
             assert (entry["about"]["key_id"], entry["asked_by"], entry["reason"]) == (LEAKED, GOV, "leaked")
 
 
-async def test_refused_document_is_logged_once_with_reason_and_sender(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_refused_document_is_logged_once_with_reason_and_sender(tmp_path, text_snapshot):
     async with memory_world(Material(tmp_path, validators=("v0",))) as world:
         forged = revocation(LEAKED, by="v0")
         async with world.nodes["v0"].client() as client:
@@ -84,7 +79,7 @@ async def test_refused_document_is_logged_once_with_reason_and_sender(
         await liar.stop()
 
 
-async def test_entries_missing_from_the_log_are_restored_from_the_ledger_at_startup(tmp_path: Path) -> None:
+async def test_entries_missing_from_the_log_are_restored_from_the_ledger_at_startup(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0",))) as world:
         async with world.nodes["v0"].client() as client:
             await client.publish_revocation(revocation(LEAKED))
@@ -98,7 +93,7 @@ async def test_entries_missing_from_the_log_are_restored_from_the_ledger_at_star
         assert [entry["about"] for entry in await audit_entries(world, "v0", "revocation")] == [before[0]["about"]]
 
 
-async def test_revocation_comparison_is_logged_only_when_its_outcome_changes(tmp_path: Path) -> None:
+async def test_revocation_comparison_is_logged_only_when_its_outcome_changes(tmp_path):
     every_second = {"checkpointInterval": "1s", "reconcileInterval": "1s"}
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         world.material.write_settings({"revocation": every_second})

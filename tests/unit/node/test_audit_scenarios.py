@@ -1,11 +1,8 @@
 """A corrupt snapshot fails the verification of a running node, through its API and in its data directory."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import VerificationReport, Verifier
 from agentworld_client.errors import VerificationFailed
@@ -50,9 +47,7 @@ def corrupt_snapshot_chunk(node: RunningNode) -> None:
     flip_blob(data_folder(node), manifest.chunks[0].content_hash)
 
 
-async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_corrupt_snapshot_chunk_fails_verification_but_blocks_still_replay(world, text_snapshot):
     node = world.nodes["g0"]
     await node.node.ledger.wait_until_idle()
     head = node.node.ledger.chain.block_hash

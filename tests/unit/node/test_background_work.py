@@ -3,8 +3,6 @@
 Each test is the guard of a task in ``tests/background_tasks.py``, so none of them calls the task's code itself.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -33,7 +31,7 @@ from agentworld_node.time_control import TIME_FILE, TimeState, encode_time_state
 from agentworld_util.files import write_atomically
 from tests.signing_keys import IssuerKey
 from tests.unit.core.consensus.test_evidence import proof
-from tests.unit.node.alerts.conftest import Receiver, receiver
+from tests.unit.node.alerts.conftest import receiver
 from tests.unit.node.alerts.test_service import add_dead_letters
 from tests.unit.node.api.routes import open_gate
 from tests.unit.node.material import WORLD, Material, next_epoch, peer_id, registrations, revocation, signer
@@ -80,7 +78,7 @@ async def restore_copy(world: MemoryWorld, bucket: Bucket) -> tuple[RunningNode,
     return original, MemoryWorld(with_backup(material, instance={"id": "b" * 32, "isRestored": True}, reached=1))
 
 
-async def test_a_restored_world_gets_its_backup_after_three_minutes(world: MemoryWorld, bucket: Bucket) -> None:
+async def test_a_restored_world_gets_its_backup_after_three_minutes(world, bucket):
     original, copy_world = await restore_copy(world, bucket)
     await original.kill()
     try:
@@ -94,7 +92,7 @@ async def test_a_restored_world_gets_its_backup_after_three_minutes(world: Memor
         await copy_world.stop()
 
 
-async def test_an_idle_original_objects_to_a_drill(world: MemoryWorld, bucket: Bucket) -> None:
+async def test_an_idle_original_objects_to_a_drill(world, bucket):
     _, copy_world = await restore_copy(world, bucket)
     try:
         (copy,) = await copy_world.start()
@@ -104,7 +102,7 @@ async def test_an_idle_original_objects_to_a_drill(world: MemoryWorld, bucket: B
         await copy_world.stop()
 
 
-async def test_a_restored_node_fetches_many_revocations_from_the_bucket(world: MemoryWorld, bucket: Bucket) -> None:
+async def test_a_restored_node_fetches_many_revocations_from_the_bucket(world, bucket):
     with_backup(world.material)
     (original,) = await world.start("v0")
     statements = [revocation(signer(f"old-{number}").key_id) for number in range(OMIT_AT)]
@@ -124,7 +122,7 @@ async def test_a_restored_node_fetches_many_revocations_from_the_bucket(world: M
 # Storage
 
 
-async def test_a_growing_node_reports_when_it_will_be_full(world: MemoryWorld) -> None:
+async def test_a_growing_node_reports_when_it_will_be_full(world):
     (running,) = await world.start("v0", max_blob_bytes=100_000_000)
 
     async def grow_and_ask() -> int | None:
@@ -134,7 +132,7 @@ async def test_a_growing_node_reports_when_it_will_be_full(world: MemoryWorld) -
     assert 3600 < await within(grow_and_ask, "a forecast", seconds=400, pause=10) < 4 * 3600
 
 
-async def test_a_node_that_cannot_repair_a_block_no_longer_counts_as_checked(world: MemoryWorld) -> None:
+async def test_a_node_that_cannot_repair_a_block_no_longer_counts_as_checked(world):
     (running,) = await world.start("v0")
     await commit_block(world)
     assert (await status_of(running)).storage_checked
@@ -150,14 +148,14 @@ async def test_a_node_that_cannot_repair_a_block_no_longer_counts_as_checked(wor
 # Peers
 
 
-async def test_gateways_that_know_only_a_validator_find_each_other(world: MemoryWorld) -> None:
+async def test_gateways_that_know_only_a_validator_find_each_other(world):
     world.peers_of = lambda name: [] if name == "v0" else [Peer(peer_id("v0"))]
     _, first, _ = await world.start()
     await commit_block(world)
     await within(lambda: peer_id("g1") in first.network.connected(), "a connection between the gateways")
 
 
-async def test_a_node_gets_the_evidence_that_was_found_in_its_absence(world: MemoryWorld) -> None:
+async def test_a_node_gets_the_evidence_that_was_found_in_its_absence(world):
     (validator,) = await world.start("v0")
     await validator.node.evidence.store(proof("v0", directory=world.material.genesis.directory, key=signer("v0")))
     (gateway,) = await world.start("g0")
@@ -165,7 +163,7 @@ async def test_a_node_gets_the_evidence_that_was_found_in_its_absence(world: Mem
     assert len((await status_of(gateway)).evidence) == 1
 
 
-async def test_a_validator_fetches_the_checkpoints_whose_gossip_it_has_missed(tmp_path: Path) -> None:
+async def test_a_validator_fetches_the_checkpoints_whose_gossip_it_has_missed(tmp_path):
     async with memory_world(new_world(tmp_path, 4), start=False) as world:
         world.hub.partition(*([*map(peer_id, (name, "v1", "v2"))] for name in ("v0", "v3")))
         (first,) = await world.start("v0")
@@ -176,9 +174,7 @@ async def test_a_validator_fetches_the_checkpoints_whose_gossip_it_has_missed(tm
         await within(lambda: "v3" in comparer.report.named("in_sync"), "a checkpoint of v3", seconds=100)
 
 
-async def test_a_directory_that_reached_no_validator_is_repeated(
-    world: MemoryWorld, pair: tuple[RunningNode, RunningNode]
-) -> None:
+async def test_a_directory_that_reached_no_validator_is_repeated(world, pair):
     validator, gateway = pair
     world.hub.partition([peer_id("v0")], [peer_id("g0")])
     await gateway.node.membership.submit_directory(next_epoch(gateway.node.ledger.next_directory(), reason="a test"))
@@ -186,14 +182,14 @@ async def test_a_directory_that_reached_no_validator_is_repeated(
     await within(lambda: validator.node.ledger.next_directory().epoch == 2, "the second epoch", seconds=15)
 
 
-async def test_a_gateway_that_no_probe_asks_notices_an_outage(pair: tuple[RunningNode, RunningNode]) -> None:
+async def test_a_gateway_that_no_probe_asks_notices_an_outage(pair):
     validator, gateway = pair
     await validator.stop()
     await asyncio.sleep(45)
     assert (await get(gateway.url, "/readyz"))[1].startswith("stalled: ")
 
 
-async def test_a_node_learns_of_a_new_leader_sooner_than_by_polling(world: MemoryWorld) -> None:
+async def test_a_node_learns_of_a_new_leader_sooner_than_by_polling(world):
     (gateway,) = await world.start("g0")
     store, version = FileLeaseStore(world.material.folder / "lease.json"), None
     for term in (1, 2, 3):  # a poll every two seconds would miss one of them
@@ -206,9 +202,7 @@ async def test_a_node_learns_of_a_new_leader_sooner_than_by_polling(world: Memor
 # Actions
 
 
-async def test_a_validator_gets_the_pending_actions_as_soon_as_it_reconnects(
-    world: MemoryWorld, pair: tuple[RunningNode, RunningNode]
-) -> None:
+async def test_a_validator_gets_the_pending_actions_as_soon_as_it_reconnects(world, pair):
     validator, gateway = pair
     for action in registrations(3)[1]:  # the repeat every three seconds can deliver only one of them in time
         world.hub.partition([peer_id("v0")], [peer_id("g0")])
@@ -219,7 +213,7 @@ async def test_a_validator_gets_the_pending_actions_as_soon_as_it_reconnects(
         assert action.action_id in validator.node.mempool or validator.node.ledger.receipt(action.action_id)
 
 
-async def test_an_action_that_a_validator_has_dropped_is_repeated(pair: tuple[RunningNode, RunningNode]) -> None:
+async def test_an_action_that_a_validator_has_dropped_is_repeated(pair):
     validator, gateway = pair
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(validator.network, "receive", lambda *_: None)
@@ -229,7 +223,7 @@ async def test_an_action_that_a_validator_has_dropped_is_repeated(pair: tuple[Ru
     await within(lambda: validator.height == 2, "the commit", seconds=20)
 
 
-async def test_an_action_that_waits_in_a_pause_is_committed_when_the_world_resumes(world: MemoryWorld) -> None:
+async def test_an_action_that_waits_in_a_pause_is_committed_when_the_world_resumes(world):
     """The world's clock also reads the file once a second. The pauses end at different points between those reads."""
     world.material.write_settings({})
     time_file, control = world.material.folder / TIME_FILE, "http://127.0.0.1:1"
@@ -249,14 +243,14 @@ async def test_an_action_that_waits_in_a_pause_is_committed_when_the_world_resum
 # Clients
 
 
-async def test_the_stream_of_an_idle_world_gets_keep_alives(world: MemoryWorld) -> None:
+async def test_the_stream_of_an_idle_world_gets_keep_alives(world):
     (running,) = await world.start("v0")
     async with aiohttp.ClientSession() as session, session.get(f"{running.url}/v1/events") as response:
         for _ in range(3):
             assert await asyncio.wait_for(response.content.readuntil(b"\n\n"), 20)
 
 
-async def test_a_node_fetches_the_keys_of_the_players_issuer(world: MemoryWorld) -> None:
+async def test_a_node_fetches_the_keys_of_the_players_issuer(world):
     key = IssuerKey()
 
     async def respond(request: web.Request) -> web.Response:
@@ -274,9 +268,7 @@ async def test_a_node_fetches_the_keys_of_the_players_issuer(world: MemoryWorld)
 # Alerts
 
 
-async def test_alertmanager_is_reminded_of_a_lasting_problem_every_minute(
-    world: MemoryWorld, receiver: Receiver
-) -> None:
+async def test_alertmanager_is_reminded_of_a_lasting_problem_every_minute(world, receiver):
     world.material.write_settings({"revocation": {"delivery": {"sinks": [{"alertmanager": {"url": receiver.url}}]}}})
     (running,) = await world.start("v0")
     await running.node.evidence.store(proof("v0", directory=world.material.genesis.directory, key=signer("v0")))
@@ -286,9 +278,7 @@ async def test_alertmanager_is_reminded_of_a_lasting_problem_every_minute(
         assert receiver.requests
 
 
-async def test_a_node_takes_the_free_replay_lease_and_redelivers_dead_letters(
-    world: MemoryWorld, receiver: Receiver
-) -> None:
+async def test_a_node_takes_the_free_replay_lease_and_redelivers_dead_letters(world, receiver):
     delivery = {"sinks": [{"webhook": {"url": receiver.url}}]}
     replay_lease = str(world.material.folder / "replay")
     world.material.write_settings({"revocation": {"delivery": delivery}, "replayLease": replay_lease})

@@ -1,7 +1,5 @@
 """Whole nodes run in virtual time with the defaults of a new World, which most other tests shorten."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import shutil
@@ -101,9 +99,7 @@ async def backed_up(tmp_path: Path, bucket: Bucket) -> AsyncIterator[MemoryWorld
 
 
 @pytest.mark.parametrize("fault", ["refuses", "hangs"])
-async def test_backup_meets_its_recovery_point_and_reports_an_outage(
-    backed_up: MemoryWorld, bucket: Bucket, fault: str
-) -> None:
+async def test_backup_meets_its_recovery_point_and_reports_an_outage(backed_up, bucket, fault):
     running = backed_up.nodes["v0"]
     await commit_block(backed_up)
     await asyncio.sleep(15)
@@ -128,7 +124,7 @@ async def test_backup_meets_its_recovery_point_and_reports_an_outage(
 
 
 @pytest.mark.long
-async def test_idle_world_repairs_its_backup_after_an_hour(backed_up: MemoryWorld, bucket: Bucket) -> None:
+async def test_idle_world_repairs_its_backup_after_an_hour(backed_up, bucket):
     genesis_hash = backed_up.nodes["v0"].node.ledger.genesis_hash
     (name,) = [item["path"] for item in bucket.objects.list().collect() if genesis_hash in Path(item["path"]).name]
     genesis = bytes(bucket.objects.get(name).bytes())
@@ -139,9 +135,7 @@ async def test_idle_world_repairs_its_backup_after_an_hour(backed_up: MemoryWorl
     assert not open_alerts(backed_up)
 
 
-async def test_a_node_without_blocks_waits_ten_seconds_for_peers_before_it_reads_the_bucket(
-    backed_up: MemoryWorld,
-) -> None:
+async def test_a_node_without_blocks_waits_ten_seconds_for_peers_before_it_reads_the_bucket(backed_up):
     await backed_up.stop()
     shutil.rmtree(backed_up.material.node_folder("v0") / "data")
     with_backup(backed_up.material, reached=2)
@@ -153,7 +147,7 @@ async def test_a_node_without_blocks_waits_ten_seconds_for_peers_before_it_reads
 
 
 @pytest.mark.long
-async def test_restored_validators_wait_five_minutes_for_an_absent_one(tmp_path: Path, bucket: Bucket) -> None:
+async def test_restored_validators_wait_five_minutes_for_an_absent_one(tmp_path, bucket):
     async with memory_world(with_backup(new_world(tmp_path, 4))) as world:
         await grow(world, "v0", 3)
         await world.stop()
@@ -170,7 +164,7 @@ async def test_restored_validators_wait_five_minutes_for_an_absent_one(tmp_path:
 
 @pytest.mark.long
 @pytest.mark.timeout(1800)
-async def test_blocks_before_ten_snapshots_are_pruned_and_read_from_the_bucket(tmp_path: Path, bucket: Bucket) -> None:
+async def test_blocks_before_ten_snapshots_are_pruned_and_read_from_the_bucket(tmp_path, bucket):
     async with memory_world(with_backup(new_world(tmp_path, 1), prune=True)) as world:
         running, began = world.nodes["v0"], time.monotonic()
         ledger = running.node.ledger
@@ -190,7 +184,7 @@ async def test_blocks_before_ten_snapshots_are_pruned_and_read_from_the_bucket(t
         assert (await get(running.url, "/v1/blocks/2"))[0] == 200
 
 
-async def test_loss_of_the_comparing_validator_raises_one_lasting_alert(tmp_path: Path) -> None:
+async def test_loss_of_the_comparing_validator_raises_one_lasting_alert(tmp_path):
     material = new_world(tmp_path, 4)
     material.write_settings({"reconcileLease": str(tmp_path / "reconcile.json")})
     async with memory_world(material) as world:
@@ -211,7 +205,7 @@ async def test_loss_of_the_comparing_validator_raises_one_lasting_alert(tmp_path
 
 
 @pytest.mark.long
-async def test_validator_whose_checkpoints_are_relayed_counts_as_responding(tmp_path: Path) -> None:
+async def test_validator_whose_checkpoints_are_relayed_counts_as_responding(tmp_path):
     async with memory_world(new_world(tmp_path, 4), start=False) as world:
         peers_of = world.peers_of
         apart = {"v0": peer_id("v3"), "v3": peer_id("v0")}
@@ -224,9 +218,7 @@ async def test_validator_whose_checkpoints_are_relayed_counts_as_responding(tmp_
 
 
 @pytest.mark.long
-async def test_idle_node_announces_its_blocks_again_after_five_minutes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_idle_node_announces_its_blocks_again_after_five_minutes(tmp_path, monkeypatch):
     async with memory_world(new_world(tmp_path, 2)) as world:
         provide = AsyncMock()
         monkeypatch.setattr(world.nodes["v0"].network.discovery, "provide", provide)

@@ -1,7 +1,5 @@
 """A world stops before its volumes are full, and resumes after pruning or an expansion. Each volume is a real tmpfs."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import os
@@ -105,7 +103,7 @@ def mount(volume: Path, options: str) -> bool:
     return bool(shutil.which("mount")) and subprocess.run(command, capture_output=True, check=False).returncode == 0
 
 
-async def test_enabling_backup_and_pruning_revives_a_world_that_was_restarted_while_full(filling: FillingWorld) -> None:
+async def test_enabling_backup_and_pruning_revives_a_world_that_was_restarted_while_full(filling):
     await filling.add_blocks()
     await filling.restart()
     await filling.add_blocks()
@@ -118,7 +116,7 @@ async def test_enabling_backup_and_pruning_revives_a_world_that_was_restarted_wh
     await filling.assert_resumes()
 
 
-async def test_expanding_the_volumes_revives_a_full_world(filling: FillingWorld) -> None:
+async def test_expanding_the_volumes_revives_a_full_world(filling):
     await filling.add_blocks()
     assert all(mount(volume, f"remount,size={2 * VOLUME_BYTES}") for volume in filling.volumes)
     await filling.assert_resumes()
@@ -127,9 +125,7 @@ async def test_expanding_the_volumes_revives_a_full_world(filling: FillingWorld)
 @pytest.mark.long
 @pytest.mark.parametrize("filling", [1], indirect=True)
 @pytest.mark.parametrize("is_stopped", [False, True])
-async def test_pruning_works_after_another_program_has_taken_the_last_byte(
-    filling: FillingWorld, is_stopped: bool
-) -> None:
+async def test_pruning_works_after_another_program_has_taken_the_last_byte(filling, is_stopped):
     await filling.add_blocks(until_bytes=VOLUME_BYTES * 5 // 8)
     await eventually(lambda: all((volume / SPARE_FILE).exists() for volume in filling.volumes))
     if is_stopped:
@@ -144,7 +140,7 @@ async def test_pruning_works_after_another_program_has_taken_the_last_byte(
 
 
 @pytest.mark.parametrize("filling", [1], indirect=True)
-async def test_pruning_returns_its_space_to_other_nodes_on_a_nearly_full_volume(filling: FillingWorld) -> None:
+async def test_pruning_returns_its_space_to_other_nodes_on_a_nearly_full_volume(filling):
     (volume,), ledger = filling.volumes, filling.nodes[0].ledger
     database, reserve = ledger.retention._world, VOLUME_BYTES // 8
     stored = database.put(os.urandom(reserve // 2) for _ in range(5))

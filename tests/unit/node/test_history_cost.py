@@ -1,15 +1,12 @@
 """Finding a recorded action and its state takes the same number of requests at any age of a world."""
 
-from __future__ import annotations
-
 from unittest import mock
 
 from agentworld.debugging.history import find_step
 from tests.unit.node.material import registrations
-from tests.unit.node.running import MemoryWorld
 
 
-async def test_requests_to_a_gateway_do_not_grow_with_its_age(alone: MemoryWorld) -> None:
+async def test_requests_to_a_gateway_do_not_grow_with_its_age(alone):
     (gateway,) = await alone.start("v0")
     (agent,), actions = registrations(1)
     await alone.commit("v0", actions)

@@ -44,7 +44,7 @@ def signs(keyring: NodeKeyring) -> str | None:
     return None if signer is None else signer.key_id
 
 
-def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path: Path):
+def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path):
     write_keys(tmp_path, ONE, active=ONE.key_id + "\n")
     folder = KeyDir(tmp_path)
     both = [entry(ONE, 1), entry(TWO, 2)]
@@ -58,7 +58,7 @@ def test_active_key_is_chosen_and_a_new_key_is_loaded_on_reload(tmp_path: Path):
     assert folder.choose(both).key_id == TWO.key_id
 
 
-def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path: Path):
+def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path):
     write_keys(tmp_path, ONE, TWO, active=TWO.key_id)
     folder = KeyDir(tmp_path)
     assert folder.choose([entry(ONE, 1)]).key_id == ONE.key_id
@@ -67,7 +67,7 @@ def test_untrusted_or_revoked_active_key_falls_back_to_a_valid_key(tmp_path: Pat
     assert folder.choose([]) is None
 
 
-def test_rekey_replaces_a_node_with_a_valid_key_unless_it_has_a_new_key(tmp_path: Path):
+def test_rekey_replaces_a_node_with_a_valid_key_unless_it_has_a_new_key(tmp_path):
     keyring = keyring_of(tmp_path, [entry(ONE, 1)])
     old = keyring.directory_at(1)
     renewal = dataclasses.replace(old, members=with_keys(old, "a", [entry(TWO, 2)]))
@@ -81,7 +81,7 @@ def test_rekey_replaces_a_node_with_a_valid_key_unless_it_has_a_new_key(tmp_path
     assert not keyring.is_replaced_by(renewal, 1), "it takes over the blocks of then, and has kept the older key"
 
 
-def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path):
+def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path):
     (tmp_path / "g1.pem").write_bytes(ONE.pem())
     (tmp_path / "g2.pem").write_bytes(b"not a key")
     (tmp_path / "active").write_text("f" * 32)
@@ -92,7 +92,7 @@ def test_invalid_key_file_is_reported_and_other_keys_stay_usable(tmp_path: Path)
 
 
 @pytest.mark.parametrize("method", ["iterdir", "read_bytes", "read_text"])
-def test_loaded_keys_survive_a_transient_read_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, method: str):
+def test_loaded_keys_survive_a_transient_read_error(tmp_path, monkeypatch, method):
     write_keys(tmp_path, ONE, active=ONE.key_id)
     folder = KeyDir(tmp_path)
 
@@ -109,7 +109,7 @@ def test_loaded_keys_survive_a_transient_read_error(tmp_path: Path, monkeypatch:
 
 
 @pytest.mark.parametrize("left", ["an older key", "nothing", "no folder"])
-def test_valid_key_stays_in_memory_when_its_file_is_deleted(tmp_path: Path, left: str):
+def test_valid_key_stays_in_memory_when_its_file_is_deleted(tmp_path, left):
     keys = tmp_path / "keys"
     keys.mkdir()
     (keys / "g2.pem").write_bytes(TWO.pem())
@@ -132,7 +132,7 @@ def test_valid_key_stays_in_memory_when_its_file_is_deleted(tmp_path: Path, left
     assert TWO.key_id not in keyring.folder.keys.signers, "what no node trusts goes"
 
 
-def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_path: Path):
+def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_path):
     write_keys(tmp_path, ONE, active=ONE.key_id)
     keyring = keyring_of(tmp_path, [entry(ONE, 1)])
     (tmp_path / "g1.pem").unlink()
@@ -147,7 +147,7 @@ def test_key_deleted_by_a_rotation_is_kept_without_warning_until_revoked(tmp_pat
 
 
 @pytest.mark.slow
-def test_missing_key_directory_gives_no_keys_and_reports_a_problem(tmp_path: Path):
+def test_missing_key_directory_gives_no_keys_and_reports_a_problem(tmp_path):
     folder = KeyDir(tmp_path / "absent")
     assert folder.keys.signers == {}
     assert folder.keys.problems

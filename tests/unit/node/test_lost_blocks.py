@@ -1,12 +1,8 @@
 """Validators that have lost their blocks never restart the chain, and one surviving copy restores all of them."""
 
-from __future__ import annotations
-
 import shutil
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus.events import HeightStarted
 from agentworld_node.consensus import validator
@@ -28,9 +24,7 @@ async def wipe_nodes(world: MemoryWorld, *names: str) -> None:
         shutil.rmtree(world.material.node_folder(name) / "data")
 
 
-async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_returns(tmp_path, text_snapshot):
     material = Material(tmp_path, others=("g0",))
     async with memory_world(material) as world:
         _, first = registrations(1)
@@ -61,9 +55,7 @@ async def test_validators_that_all_lost_their_blocks_do_not_vote_until_a_copy_re
         assert {running.node.ledger.block_hash(1) for running in world.nodes.values()} == {known}
 
 
-async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is_lowered(tmp_path, text_snapshot):
     material = Material(tmp_path)
     async with memory_world(material) as world:
         await world.commit("v0", registrations(1)[1])
@@ -89,9 +81,7 @@ async def test_validators_do_not_vote_on_an_old_copy_until_the_reached_height_is
         await world.height(2)
 
 
-async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(alone, text_snapshot):
     await alone.start("v0", "g0")
     await alone.commit("v0", registrations(1)[1])
     await alone.height(1)
@@ -106,7 +96,7 @@ async def test_single_validator_waits_and_recovers_its_blocks_from_a_gateway(
 
 
 @pytest.mark.parametrize("reached", [0, 1])
-async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path: Path, reached: int) -> None:
+async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp_path, reached):
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
         await wipe_nodes(world, "v3")
@@ -117,9 +107,7 @@ async def test_validator_with_an_empty_disk_syncs_from_peers_and_votes_again(tmp
         await world.commit("v3", registrations(1, prefix="b")[1])
 
 
-async def test_validator_that_catches_up_does_not_queue_an_event_per_block(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_validator_that_catches_up_does_not_queue_an_event_per_block(tmp_path, monkeypatch):
     async with memory_world(Material(tmp_path)) as world:
         await wipe_nodes(world, "v3")
         for prefix in "abc":

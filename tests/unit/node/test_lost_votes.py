@@ -1,7 +1,5 @@
 """A validator that returns without its newest votes never contradicts them, and the world continues."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -13,7 +11,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_cli.commands.store import store_app
@@ -115,7 +112,7 @@ async def world(tmp_path: Path) -> AsyncIterator[MemoryWorld]:
 
 
 @pytest.mark.parametrize("loss", ["empty disk", "old backup"])
-async def test_validator_abstains_at_the_height_of_its_lost_vote(world: MemoryWorld, tmp_path: Path, loss: str) -> None:
+async def test_validator_abstains_at_the_height_of_its_lost_vote(world, tmp_path, loss):
     vote = await vote_alone(world, "v1", heard_by=["v0", "v2", "v3"])
     replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
     await start(world, "v1")
@@ -134,9 +131,7 @@ async def test_validator_abstains_at_the_height_of_its_lost_vote(world: MemoryWo
 
 
 @pytest.mark.parametrize("loss", ["empty disk", "old backup"])
-async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
-    world: MemoryWorld, tmp_path: Path, loss: str
-) -> None:
+async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(world, tmp_path, loss):
     await vote_alone(world, "v1", heard_by=["v2"])
     world.hub.partition([peer_id(name) for name in ("v0", "v1", "v3")])
     replace_data(world, "v1", tmp_path / "backup" if loss == "old backup" else None)
@@ -155,9 +150,7 @@ async def test_validator_waits_for_the_only_member_that_holds_its_lost_vote(
     assert_nobody_is_accused(world)
 
 
-async def test_resume_voting_ends_the_wait_for_an_unreachable_member(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_resume_voting_ends_the_wait_for_an_unreachable_member(world, text_snapshot):
     await world.nodes["v2"].stop()
     await world.nodes["v1"].stop()
     words = ["resume-voting", "--node-data", str(data_dir(world, "v1"))]
@@ -173,7 +166,7 @@ async def test_resume_voting_ends_the_wait_for_an_unreachable_member(
     await commit(world, "v0", "c")
 
 
-async def test_restart_after_a_completed_recovery_needs_only_a_quorum(world: MemoryWorld) -> None:
+async def test_restart_after_a_completed_recovery_needs_only_a_quorum(world):
     await world.nodes["v1"].stop()
     replace_data(world, "v1", None)
     await start(world, "v1")
@@ -184,7 +177,7 @@ async def test_restart_after_a_completed_recovery_needs_only_a_quorum(world: Mem
     await commit(world, "v0", "c")
 
 
-async def test_one_of_two_validators_repeats_its_vote_and_the_world_continues(tmp_path: Path) -> None:
+async def test_one_of_two_validators_repeats_its_vote_and_the_world_continues(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS), start=False) as world:
         await prepare(world, tmp_path)
         await vote_alone(world, "v1", heard_by=["v0"])
@@ -202,7 +195,7 @@ def nil_prevote(world: MemoryWorld, name: str, height: int) -> Vote:
     return sign(drafted, signer(name))
 
 
-async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path: Path) -> None:
+async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path):
     """The holder of a leaked key could otherwise make the validator abstain at all heights up to that vote."""
     async with memory_world(Material(tmp_path, validators=("v0",), parameters=LEASELESS)) as world:
         report = VoteReport(1, True, (nil_prevote(world, "v0", height=10**9),), ())
@@ -217,7 +210,7 @@ async def test_vote_report_with_a_vote_far_in_the_future_is_refused(tmp_path: Pa
             await liar.stop()
 
 
-async def test_vote_report_includes_the_messages_buffered_for_the_next_height(tmp_path: Path) -> None:
+async def test_vote_report_includes_the_messages_buffered_for_the_next_height(tmp_path):
     """A member that is one block behind counts such a vote later, and would then have evidence against its signer."""
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         await wait_until_ready(world, "v0", "v1")
@@ -239,7 +232,7 @@ async def test_vote_report_includes_the_messages_buffered_for_the_next_height(tm
         assert (report.votes, report.proposals) == ((vote,), (body.proposal,))
 
 
-def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: Path) -> None:
+def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path):
     with VotesFile(tmp_path / "votes.sqlite") as votes:
         votes.mark(is_complete=False, height=5)
         votes.put(SignedMessage(5, VOTE, b"signed during the replay"))
@@ -250,9 +243,7 @@ def test_new_votes_do_not_complete_a_record_that_is_marked_incomplete(tmp_path: 
         assert votes.record().is_complete
 
 
-async def test_vote_is_not_written_before_a_pending_record_marker(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_vote_is_not_written_before_a_pending_record_marker(tmp_path, monkeypatch):
     writes, disk_is_ready = [], asyncio.Event()
 
     async def write(work, **_) -> None:

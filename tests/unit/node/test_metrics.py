@@ -21,7 +21,7 @@ http_malformed_total messages_refused_total own_votes_heard_total proposal_batch
 """
 
 
-def test_released_metric_names_types_and_labels_are_unchanged() -> None:
+def test_released_metric_names_types_and_labels_are_unchanged():
     metrics = Metrics()
     gauges = [f"agentworld_{name}" for name in GAUGES.split()]
     counters = [f"agentworld_{name}" for name in COUNTERS.split()]
@@ -38,7 +38,7 @@ def test_released_metric_names_types_and_labels_are_unchanged() -> None:
     }
 
 
-def test_page_has_only_incremented_counters_and_registered_gauges() -> None:
+def test_page_has_only_incremented_counters_and_registered_gauges():
     metrics = Metrics()
     metrics.count("agentworld_messages_refused_total", topic="vote", code="busy")
     metrics.count("agentworld_messages_refused_total", 2, code="busy", topic="vote")
@@ -56,7 +56,7 @@ def test_page_has_only_incremented_counters_and_registered_gauges() -> None:
     assert metrics.total("agentworld_evidence_total") == 0
 
 
-def test_histogram_counts_each_duration_in_every_bucket_that_covers_it() -> None:
+def test_histogram_counts_each_duration_in_every_bucket_that_covers_it():
     metrics = Metrics()
     for seconds in (0.25, 0.5, 100):
         metrics.observe("agentworld_commit_seconds", seconds)
@@ -67,12 +67,12 @@ def test_histogram_counts_each_duration_in_every_bucket_that_covers_it() -> None
     assert (values["agentworld_commit_seconds_count"], values["agentworld_commit_seconds_sum"]) == (3, 100.75)
 
 
-def test_metric_name_without_help_text_is_refused() -> None:
+def test_metric_name_without_help_text_is_refused():
     with pytest.raises(ValueError, match="typo"):
         Metrics().count("agentworld_typo_total")
 
 
-def test_rotations_gauge_counts_members_with_two_valid_keys() -> None:
+def test_rotations_gauge_counts_members_with_two_valid_keys():
     metrics, directory = Metrics(), first_directory({"a": 1, "b": 1})
     node: Any = SimpleNamespace(metrics=metrics, network=SimpleNamespace(counters=dict), alerts=None)
     node.ledger = SimpleNamespace(height=0, chain=SimpleNamespace(directory_at=lambda _height: directory))

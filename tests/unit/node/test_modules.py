@@ -1,9 +1,6 @@
 """Nodes of a world with modules: execution, restart and verification in a sandbox, and sandbox faults."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -56,7 +53,7 @@ def a_faulty_sandbox() -> FakeSandbox:
 
 
 @pytest.mark.slow
-async def test_restart_replays_blocks_and_requires_a_working_sandbox(tmp_path: Path, chain: Chain) -> None:
+async def test_restart_replays_blocks_and_requires_a_working_sandbox(tmp_path, chain):
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=a_sandbox())
     for bundle in chain.bundles:
         assert await ledger.apply(bundle)
@@ -71,7 +68,7 @@ async def test_restart_replays_blocks_and_requires_a_working_sandbox(tmp_path: P
     again.close()
 
 
-async def test_start_from_a_snapshot_preloads_the_active_modules(tmp_path: Path, chain: Chain) -> None:
+async def test_start_from_a_snapshot_preloads_the_active_modules(tmp_path, chain):
     grown = Chain(chain.genesis, sandbox=a_sandbox())
     for bundle in chain.bundles:
         grown.commit(*bundle.batch.actions)
@@ -89,7 +86,7 @@ async def test_start_from_a_snapshot_preloads_the_active_modules(tmp_path: Path,
     again.close()
 
 
-async def test_new_node_syncs_state_module_code_and_journal_from_a_peer(tmp_path: Path, chain: Chain) -> None:
+async def test_new_node_syncs_state_module_code_and_journal_from_a_peer(tmp_path, chain):
     newcomer = a_sandbox()
     empty = Chain(chain.genesis, sandbox=newcomer)
     async with rig(tmp_path, empty) as it:
@@ -110,7 +107,7 @@ async def test_new_node_syncs_state_module_code_and_journal_from_a_peer(tmp_path
     ledger.close()
 
 
-async def test_node_bootstrapped_from_a_snapshot_dry_runs_and_applies_a_pending_proposal(tmp_path: Path) -> None:
+async def test_node_bootstrapped_from_a_snapshot_dry_runs_and_applies_a_pending_proposal(tmp_path):
     """The proposal's code was uploaded before the snapshot, so the node's empty sandbox can get it only from there."""
     chain, newcomer = module_chain(pause=4), a_sandbox()
     async with rig(tmp_path, Chain(chain.genesis, sandbox=newcomer)) as it:
@@ -122,7 +119,7 @@ async def test_node_bootstrapped_from_a_snapshot_dry_runs_and_applies_a_pending_
         assert newcomer.loaded == {content_id(CODE)}
 
 
-async def test_every_node_serves_module_code_by_its_hash(alone: MemoryWorld) -> None:
+async def test_every_node_serves_module_code_by_its_hash(alone):
     """An executing node reads the code from its state, and a storage-only node fetches it from a peer."""
     governor, code = Agent(signer("gov"), world_id=WORLD, actor_id="governor"), bytes(range(256)) * 300
     artifact = content_id(code)
@@ -146,7 +143,7 @@ async def test_every_node_serves_module_code_by_its_hash(alone: MemoryWorld) -> 
         assert (found["has_it"], [peer["node_id"] for peer in found["providers"]]) == (not holders, holders)
 
 
-async def test_sandbox_fault_in_a_committed_block_fails_the_ledger(tmp_path: Path, chain: Chain) -> None:
+async def test_sandbox_fault_in_a_committed_block_fails_the_ledger(tmp_path, chain):
     ledger = Ledger.open(tmp_path, chain.genesis, sandbox=a_faulty_sandbox())
     for bundle in chain.bundles[:3]:
         assert await ledger.apply(bundle)
@@ -157,9 +154,7 @@ async def test_sandbox_fault_in_a_committed_block_fails_the_ledger(tmp_path: Pat
     ledger.close()
 
 
-async def test_module_calls_are_validated_and_a_sandbox_fault_before_the_commit_does_not_stop_the_node(
-    tmp_path: Path, chain: Chain
-) -> None:
+async def test_module_calls_are_validated_and_a_sandbox_fault_before_the_commit_does_not_stop_the_node(tmp_path, chain):
     async with rig(tmp_path / "me", chain) as it, rig(tmp_path / "other", chain) as other:
         for one in (it, other):
             await one.apply(*chain.bundles)
@@ -179,9 +174,7 @@ async def test_module_calls_are_validated_and_a_sandbox_fault_before_the_commit_
             sandbox.programs = programs
 
 
-async def test_proposer_defers_actions_beyond_the_module_call_limit_to_the_next_block(
-    tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_proposer_defers_actions_beyond_the_module_call_limit_to_the_next_block(tmp_path, chain, monkeypatch):
     async with rig(tmp_path, chain) as it:
         await it.apply(*chain.bundles)
         maker = executor(it, tmp_path)
@@ -192,9 +185,7 @@ async def test_proposer_defers_actions_beyond_the_module_call_limit_to_the_next_
         assert len(made[1].actions) == 3
 
 
-async def test_verifier_replays_modules_and_raises_sandbox_missing_without_a_sandbox(
-    tmp_path: Path, chain: Chain
-) -> None:
+async def test_verifier_replays_modules_and_raises_sandbox_missing_without_a_sandbox(tmp_path, chain):
     async def answer(request: web.Request) -> web.StreamResponse:
         documents = {"/v1/genesis": chain.genesis, "/v1/head": make_head(chain.bundles[-1])}
         if request.path in documents:
@@ -247,7 +238,7 @@ def counted(running: RunningNode) -> bytes:
 
 
 @pytest.mark.slow
-async def test_module_is_activated_and_upgraded_under_load(tmp_path: Path) -> None:
+async def test_module_is_activated_and_upgraded_under_load(tmp_path):
     """All nodes agree throughout. A restarted node reaches the same state, and a node with a faulty sandbox exits."""
     codes = {b"market one": 1, b"market two": 10}
     sandboxes: dict[str, FakeSandbox] = {}

@@ -1,7 +1,5 @@
 """The life cycle of a node: startup, readiness, shutdown, fatal errors and reloading of configuration files."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging
@@ -14,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import NO_PEER
 from agentworld_core.codec import encode
@@ -32,7 +29,7 @@ from agentworld_node.sync import lag
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.ledger.test_ledger import fail
 from tests.unit.node.material import Material, peer_id, registrations
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode, get, memory_world
+from tests.unit.node.running import PATIENCE, MemoryWorld, get, memory_world
 from tests.waiting import eventually
 
 
@@ -54,9 +51,7 @@ class TestStartup:
     def node(self, material: Material, **changes: Any) -> Node:
         return Node(material.config("v0", **changes), network=MemoryWorld(material).network("v0"))
 
-    def test_missing_or_invalid_file_is_named_in_the_error(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_missing_or_invalid_file_is_named_in_the_error(self, tmp_path, text_snapshot):
         material = Material(tmp_path, validators=("v0",))
         with pytest.raises(NotFound, match="genesis"):
             self.node(material, genesis_file=str(tmp_path / "none"))
@@ -75,7 +70,7 @@ class TestStartup:
         with pytest.raises(AgentWorldError, match="signature"):
             self.node(material)
 
-    async def test_port_in_use_is_reported_and_the_data_directory_is_released(self, tmp_path: Path) -> None:
+    async def test_port_in_use_is_reported_and_the_data_directory_is_released(self, tmp_path):
         material = Material(tmp_path, validators=("v0",))
         with socket.socket() as taken:
             taken.bind(("127.0.0.1", 0))
@@ -87,16 +82,14 @@ class TestStartup:
             assert caught.value.remedy
         close_unstarted(self.node(material))
 
-    async def test_wildcard_address_listens_on_ipv4_and_ipv6(self, tmp_path: Path) -> None:
+    async def test_wildcard_address_listens_on_ipv4_and_ipv6(self, tmp_path):
         async with memory_world(Material(tmp_path, validators=("v0",)), start=False) as world:
             (node,) = await world.start("v0", http_host="0.0.0.0")
             hosts = ["127.0.0.1", "[::1]"] if socket.has_dualstack_ipv6() else ["127.0.0.1"]
             for host in hosts:
                 assert await get(f"http://{host}:{node.node.http_port}", "/livez") == (200, "ok\n")
 
-    async def test_wildcard_address_falls_back_to_ipv4_without_dual_stack_support(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_wildcard_address_falls_back_to_ipv4_without_dual_stack_support(self, tmp_path, monkeypatch):
         monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
         async with memory_world(Material(tmp_path, validators=("v0",)), start=False) as world:
             (node,) = await world.start("v0", http_host="::")
@@ -104,7 +97,7 @@ class TestStartup:
 
 
 class TestReadiness:
-    async def test_a_gateway_stays_ready_while_it_is_briefly_behind(self, tmp_path: Path) -> None:
+    async def test_a_gateway_stays_ready_while_it_is_briefly_behind(self, tmp_path):
         material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=ALONE)
         async with memory_world(material) as world:
             gateway = world.nodes["g0"]
@@ -115,7 +108,7 @@ class TestReadiness:
             await asyncio.sleep(lag.MAX_BRIEF_LAG_MS / 1000)
             assert await get(gateway.url, "/readyz") == (503, "9 blocks behind\n")
 
-    async def test_readyz_reports_each_reason_in_order(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    async def test_readyz_reports_each_reason_in_order(self, tmp_path, text_snapshot):
         async with memory_world(Material(tmp_path), start=False) as world:
             (node,) = await world.start("v0")
             assert await get(node.url, "/readyz") == (503, f"{NO_PEER}\n")
@@ -130,7 +123,7 @@ class TestReadiness:
             node.node.sync.record_decided(9)
             assert await get(node.url, "/readyz") == text_snapshot(name="behind")
 
-    async def test_draining_node_is_not_ready_but_accepts_actions_until_it_stops(self, node: RunningNode) -> None:
+    async def test_draining_node_is_not_ready_but_accepts_actions_until_it_stops(self, node):
         node.node.stop(after_seconds=3600)
         assert await get(node.url, "/readyz") == (503, "stopping\n")
         _, actions = registrations(2)
@@ -142,9 +135,7 @@ class TestReadiness:
         assert refused.retry_after_ms, "others may answer at the same address"
         await asyncio.wait_for(node.task, PATIENCE)
 
-    async def test_full_disk_is_reported_and_the_node_recovers_when_space_returns(
-        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_full_disk_is_reported_and_the_node_recovers_when_space_returns(self, node, monkeypatch):
         node.node.ledger.persistence.retry_seconds = 0.01
         fault = fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         agents, actions = registrations(1)
@@ -165,9 +156,7 @@ class TestReadiness:
 
 
 class TestShutdown:
-    async def test_disk_failure_stops_the_node_with_the_cause(
-        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_disk_failure_stops_the_node_with_the_cause(self, node, monkeypatch):
         async with node.client(patience=0) as client:
             break_the_disk(monkeypatch)
             await client.submit(registrations(1)[1])
@@ -177,7 +166,7 @@ class TestShutdown:
         assert "disk I/O error" in (node.node.failure() or "")
         monkeypatch.undo()
 
-    async def test_leader_with_a_failed_disk_releases_the_lease_immediately(self, tmp_path: Path) -> None:
+    async def test_leader_with_a_failed_disk_releases_the_lease_immediately(self, tmp_path):
         async with memory_world(Material(tmp_path)) as world:
             name = await eventually(world.leader, what="a leader")
             broken = world.nodes[name]
@@ -190,9 +179,7 @@ class TestShutdown:
             other = next(one for one in world.nodes if one != name)
             await world.commit(other, registrations(3)[1])
 
-    async def test_unexpected_exception_stops_the_node_and_logs_the_traceback(
-        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    async def test_unexpected_exception_stops_the_node_and_logs_the_traceback(self, node, monkeypatch, caplog):
         monkeypatch.setattr(node.node.validator.engine, "step", lambda *_arguments: 1 // 0)
         async with node.client(patience=0) as client:
             await client.submit(registrations(1)[1])
@@ -200,18 +187,14 @@ class TestShutdown:
                 await asyncio.wait_for(node.task, PATIENCE)
         assert "Traceback" in caplog.text, "the log has the details"
 
-    async def test_shutdown_completes_while_the_disk_is_full(
-        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_shutdown_completes_while_the_disk_is_full(self, node, monkeypatch):
         fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         async with node.client(patience=0) as client:
             await client.submit(registrations(1)[1])
         await eventually(lambda: node.node.ledger.full)
         await asyncio.wait_for(node.stop(), PATIENCE)
 
-    async def test_node_stops_when_its_supervisor_has_exited(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_node_stops_when_its_supervisor_has_exited(self, alone, monkeypatch):
         monkeypatch.setenv("AGENTWORLD_PARENT_PID", "1" if os.getppid() != 1 else "2")
         monkeypatch.setattr("agentworld_node.node.RELOAD_INTERVAL_SECONDS", 0.01)
         (node,) = await alone.start("v0")
@@ -219,7 +202,7 @@ class TestShutdown:
 
 
 class TestIdle:
-    async def test_node_stops_voting_when_all_actions_are_committed(self, alone: MemoryWorld) -> None:
+    async def test_node_stops_voting_when_all_actions_are_committed(self, alone):
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(1)[1])
 
@@ -229,9 +212,7 @@ class TestIdle:
 
         await eventually(is_idle, what="the end of voting")
 
-    async def test_idle_world_writes_nothing_but_the_lease(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_idle_world_writes_nothing_but_the_lease(self, tmp_path, monkeypatch):
         monkeypatch.setattr("agentworld_node.sync.block_sync.ANNOUNCE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.sync.signed_set.RECONCILE_SECONDS", 0.02)
         monkeypatch.setattr("agentworld_node.node.RELOAD_INTERVAL_SECONDS", 0.02)
@@ -268,9 +249,7 @@ def watched(material: Material, take: Callable[[Any], None]) -> WatchedFile[Any]
 
 
 class TestWatchedFiles:
-    def test_content_rejected_by_the_callback_keeps_the_previous_value(
-        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_content_rejected_by_the_callback_keeps_the_previous_value(self, tmp_path, caplog):
         def refuse(_: str) -> None:
             raise StateMismatch("is of another world", field="renewal.directory")
 
@@ -281,7 +260,7 @@ class TestWatchedFiles:
         assert watch.content == "old"
         assert "renewal.directory: is of another world" in caplog.text
 
-    def test_peer_list_excludes_the_node_itself(self, tmp_path: Path) -> None:
+    def test_peer_list_excludes_the_node_itself(self, tmp_path):
         material = Material(tmp_path, validators=("v0", "v1"))
         material.write_peers({"v0": 4001, "v1": 4002})
         (peer,) = read_peers(material.peers_file, own=peer_id("v0"))
@@ -290,9 +269,7 @@ class TestWatchedFiles:
     @pytest.mark.parametrize(
         "text", ["", "{", "{}", "[1]", '[{"peer_id": "x"}]', '[{"peer_id": "x", "addresses": ["nowhere"]}]', None]
     )
-    def test_invalid_file_keeps_the_previous_value_and_is_logged_once(
-        self, tmp_path: Path, text: str | None, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_invalid_file_keeps_the_previous_value_and_is_logged_once(self, tmp_path, text, caplog):
         material = Material(tmp_path, validators=("v0", "v1"))
         material.write_peers({"v0": 4001, "v1": 4002})
         taken: list[Any] = []
@@ -311,9 +288,7 @@ class TestWatchedFiles:
         peers.reload()
         assert len(taken) == 2
 
-    def test_peer_list_rejected_by_the_network_is_not_applied_and_is_logged_once(
-        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_peer_list_rejected_by_the_network_is_not_applied_and_is_logged_once(self, tmp_path, caplog):
         material = Material(tmp_path, validators=("v0", "v1"))
         material.write_peers({"v1": 4002})
 
@@ -326,7 +301,7 @@ class TestWatchedFiles:
         assert peers.content == ()
         assert len(caplog.records) == 1
 
-    def test_unmodified_file_is_not_read_again(self, tmp_path: Path) -> None:
+    def test_unmodified_file_is_not_read_again(self, tmp_path):
         path, read = tmp_path / "file", list[str]()
         path.write_text("one")
         watch = WatchedFile(str(path), lambda path: read.append(path.read_text()) or read[-1], initial="")
@@ -339,9 +314,7 @@ class TestWatchedFiles:
             assert watch.content == text
         assert read == ["one", "one", "two", "two"]
 
-    def test_settings_are_reloaded_and_an_invalid_field_is_logged(
-        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    def test_settings_are_reloaded_and_an_invalid_field_is_logged(self, tmp_path, caplog):
         path = tmp_path / "settings.json"
         settings = WatchedFile(str(path), read_settings, initial=NodeSettings())
         path.write_text(
@@ -354,9 +327,7 @@ class TestWatchedFiles:
         assert settings.content.revocation.reconcile_interval_ms == 5000
         assert "revocation.reconcileInterval" in caplog.text
 
-    async def test_log_level_changes_only_when_the_settings_specify_one(
-        self, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    async def test_log_level_changes_only_when_the_settings_specify_one(self, tmp_path, caplog):
         caplog.set_level(logging.ERROR)  # as if set on the command line
         material = Material(tmp_path, validators=("v0",))
         material.write_settings({"replay": {"suspend": True}})

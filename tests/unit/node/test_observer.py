@@ -1,7 +1,5 @@
 """Observer nodes follow a world and serve reads, but neither vote nor accept actions."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
@@ -11,7 +9,6 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.gateway import GatewayClient
 from agentworld_core.codec import encode
@@ -39,9 +36,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.quick
 
 
-async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_observer_follows_the_world_and_refuses_actions_with_a_remedy(alone, text_snapshot):
     (validator,) = await alone.start("v0")
     _, actions = registrations(2)
     await alone.commit("v0", actions[:1])
@@ -86,7 +81,7 @@ class TestStandaloneObserver:
         return failed.value
 
     @pytest.mark.slow
-    async def test_starts_from_a_peer_address_and_genesis_hash_and_reports_each_head(self, alone: MemoryWorld) -> None:
+    async def test_starts_from_a_peer_address_and_genesis_hash_and_reports_each_head(self, alone):
         (validator,) = await alone.start("v0")
         _, actions = registrations(3)
         async with self.observing(alone) as observer:
@@ -112,9 +107,7 @@ class TestStandaloneObserver:
                     await stranger.status()
 
     @pytest.mark.slow
-    async def test_resumes_from_its_data_directory_and_refuses_another_genesis(
-        self, alone: MemoryWorld, tmp_path: Path
-    ) -> None:
+    async def test_resumes_from_its_data_directory_and_refuses_another_genesis(self, alone, tmp_path):
         await alone.start("v0")
         for action in registrations(7)[1]:
             await alone.commit("v0", [action])
@@ -138,8 +131,8 @@ class TestStandaloneObserver:
 
     @pytest.mark.slow
     async def test_replay_waits_for_a_peer_with_old_blocks_and_then_reports_that_none_has_them(
-        self, alone: MemoryWorld, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, alone, text_snapshot
+    ):
         (validator,) = await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
         (storage,) = await alone.start("g0")
         ledger = validator.node.ledger
@@ -162,9 +155,7 @@ class TestStandaloneObserver:
             await alone.start("g0")
             assert (await waiting).head["height"] == ledger.height
 
-    async def test_follow_raises_after_the_observer_has_stopped(
-        self, alone: MemoryWorld, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_follow_raises_after_the_observer_has_stopped(self, alone, text_snapshot):
         await alone.start("v0")
         async with self.observing(alone) as observer:
             await observer.sync()
@@ -173,9 +164,7 @@ class TestStandaloneObserver:
                 await anext(observer.follow())
         assert str(caught.value) == text_snapshot
 
-    async def test_conflicting_certified_blocks_stop_the_observer_and_store_evidence(
-        self, alone: MemoryWorld, tmp_path: Path
-    ) -> None:
+    async def test_conflicting_certified_blocks_stop_the_observer_and_store_evidence(self, alone, tmp_path):
         (validator,) = await alone.start("v0")
         await alone.commit("v0", registrations(1)[1])
         head = validator.node.heads.newest()
@@ -195,9 +184,7 @@ class TestStandaloneObserver:
             ((_, evidence),) = observer.node.ledger.evidence.items()
             assert offender_of(evidence) == "v0"
 
-    async def test_startup_errors_name_their_cause(
-        self, alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_startup_errors_name_their_cause(self, alone, tmp_path, monkeypatch, text_snapshot):
         silent = await self.fails(alone)
         assert isinstance(silent, NotAvailable)
         assert silent.field == "--peer"

@@ -25,9 +25,7 @@ def write_files(folder: Path, *, account: str, listed: str) -> NodeConfig:
 
 
 @pytest.mark.parametrize("is_adopted", [True, False])
-async def test_copy_waits_until_it_is_adopted_or_terminated(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_adopted: bool
-) -> None:
+async def test_copy_waits_until_it_is_adopted_or_terminated(tmp_path, monkeypatch, is_adopted):
     monkeypatch.setattr(place, "POLL_SECONDS", 0.001)
     config, progress = write_files(tmp_path, account="copy", listed="original"), StartupProgress()
     waiting = asyncio.create_task(place.wait_for_own_settings(config, progress))
@@ -40,7 +38,7 @@ async def test_copy_waits_until_it_is_adopted_or_terminated(
     assert await waiting == is_adopted
 
 
-async def test_pod_with_a_damaged_or_missing_token_does_not_start(tmp_path: Path) -> None:
+async def test_pod_with_a_damaged_or_missing_token_does_not_start(tmp_path):
     config = write_files(tmp_path, account="copy", listed="original")
     (tmp_path / "token").write_text("damaged")
     with pytest.raises(InvalidField, match="ServiceAccount token"):

@@ -1,7 +1,5 @@
 """Portability: each test removes one Linux-only feature. tests/install runs a world without any of them."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import fcntl
@@ -10,7 +8,6 @@ import resource
 import runpy
 import socket
 import sys
-from pathlib import Path
 
 import pytest
 from aiohttp import web
@@ -30,7 +27,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.quick
 
 
-def test_a_file_is_synced_without_fdatasync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_is_synced_without_fdatasync(tmp_path, monkeypatch):
     synced: list[int] = []
     monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(os, "fsync", synced.append)
@@ -51,7 +48,7 @@ def macos_syncs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return calls
 
 
-def test_macos_flushes_the_disk_cache_with_fullfsync(tmp_path: Path, macos_syncs: list[str]) -> None:
+def test_macos_flushes_the_disk_cache_with_fullfsync(tmp_path, macos_syncs):
     write_atomically(tmp_path / "key", b"secret")  # the file and its directory
     with (tmp_path / "key").open("ab") as file:
         File(file.fileno()).sync()
@@ -59,9 +56,7 @@ def test_macos_flushes_the_disk_cache_with_fullfsync(tmp_path: Path, macos_syncs
     assert macos_syncs == ["fcntl 51"] * 5
 
 
-def test_macos_falls_back_to_fsync_only_where_the_flush_is_unsupported(
-    tmp_path: Path, macos_syncs: list[str], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_macos_falls_back_to_fsync_only_where_the_flush_is_unsupported(tmp_path, macos_syncs, monkeypatch):
     codes = [errno.ENOTSUP, errno.EIO]
 
     def fail(_descriptor: int, _command: int) -> None:
@@ -75,9 +70,7 @@ def test_macos_falls_back_to_fsync_only_where_the_flush_is_unsupported(
     assert macos_syncs == ["fsync"]
 
 
-def test_open_file_limit_is_raised_to_a_fixed_number_if_the_hard_limit_is_unlimited(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_open_file_limit_is_raised_to_a_fixed_number_if_the_hard_limit_is_unlimited(monkeypatch):
     unlimited, taken = resource.RLIM_INFINITY, []
     monkeypatch.setattr(resource, "getrlimit", lambda _kind: (256, unlimited))
     monkeypatch.setattr(resource, "setrlimit", lambda _kind, limit: taken.append(limit))
@@ -85,14 +78,14 @@ def test_open_file_limit_is_raised_to_a_fixed_number_if_the_hard_limit_is_unlimi
     assert taken == [(10_240, unlimited)]
 
 
-def test_interfaces_are_listed_without_a_routing_table(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interfaces_are_listed_without_a_routing_table(tmp_path, monkeypatch):
     expected = set(interfaces.list_interfaces())
     monkeypatch.setattr(interfaces, "Path", lambda _name: tmp_path / "missing")
     assert set(interfaces.list_interfaces()) == expected
 
 
 @pytest.mark.real_time
-async def test_stalled_reader_monitor_ignores_connections_without_tcp_info(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_reader_monitor_ignores_connections_without_tcp_info(monkeypatch):
     monkeypatch.delattr(socket, "TCP_INFO", raising=False)
     monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)
     app, watched = web.Application(), limits.StalledReaderMonitor()
@@ -107,9 +100,7 @@ async def test_stalled_reader_monitor_ignores_connections_without_tcp_info(monke
 
 @pytest.mark.real_time
 @pytest.mark.parametrize(("system", "source"), [("linux", GUEST_SOURCE_ADDRESS), ("darwin", "127.0.0.1")])
-async def test_share_proxy_connects_from_a_loopback_address_that_the_system_has(
-    system: str, source: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_share_proxy_connects_from_a_loopback_address_that_the_system_has(system, source, monkeypatch):
     async def who(request: web.Request) -> web.Response:
         return web.Response(text=request.remote)
 

@@ -1,13 +1,9 @@
 """Non-voting nodes: a storage-only node keeps all blocks without executing them, and an executor computes the state."""
 
-from __future__ import annotations
-
 import asyncio
 import json
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
@@ -19,7 +15,7 @@ from tests.effort import few_of
 from tests.unit.node.conftest import ALONE
 from tests.unit.node.maintenance.data_dirs import contents
 from tests.unit.node.material import Material, make_genesis, next_epoch, peer_id, registrations
-from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
+from tests.unit.node.running import RunningNode, memory_world
 from tests.unit.node.storage.damage import lose_blob
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
@@ -33,9 +29,7 @@ async def wait_for_all_blocks(node: RunningNode, height: int) -> None:
 
 
 @pytest.mark.parametrize("before", few_of([0, 13]))
-async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
-    alone: MemoryWorld, before: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_storage_node_holds_all_blocks_and_blobs_without_executing(alone, before, text_snapshot):
     """The node may be present from the start, or join a running world at a snapshot."""
     (first,) = await alone.start("v0")
     if before:
@@ -75,7 +69,7 @@ async def test_storage_node_holds_all_blocks_and_blobs_without_executing(
 
 
 @pytest.mark.parametrize("roles", [("executor",), ("storage", "executor")])
-async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld, roles: tuple[str, ...]) -> None:
+async def test_executor_computes_the_state_and_does_not_vote(alone, roles):
     (first,) = await alone.start("v0")
     (executor,) = await alone.start("g0", roles=roles)
     (someone,), entered = registrations(1)
@@ -90,7 +84,7 @@ async def test_executor_computes_the_state_and_does_not_vote(alone: MemoryWorld,
         assert refused["error"]["code"] == "unsupported"
 
 
-async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) -> None:
+async def test_storage_node_recovers_after_losing_all_blobs(alone):
     (first,) = await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
     await grow(alone, "v0", 4)
@@ -110,9 +104,7 @@ async def test_storage_node_recovers_after_losing_all_blobs(alone: MemoryWorld) 
     assert again.node.ledger.block_events(2) == events
 
 
-async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
-    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(alone, monkeypatch):
     monkeypatch.setattr(snapshot_module, "CHUNK_BYTES", 256)  # so that consecutive snapshots share chunks
     await alone.start("v0")
     (store,) = await alone.start("g0", **STORES)
@@ -133,7 +125,7 @@ async def test_lost_chunk_is_fetched_again_for_the_next_snapshot(
     await eventually(lambda: snapshots() == [3, 6])
 
 
-async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp_path: Path) -> None:
+async def test_restarts_of_validator_gateway_and_storage_node_lose_no_blocks(tmp_path):
     """The validator and the gateway keep only recent blocks, so only the storage node has the whole history."""
     kinds = {"v0": ("validator", "sequencer"), "s0": ("storage",), "g0": ("gateway",)}
     material = Material(tmp_path, validators=("v0",), others=("s0", "g0"), parameters=ALONE)

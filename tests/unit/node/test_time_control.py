@@ -1,9 +1,6 @@
 """A node applies the pause state from its time control file."""
 
-from __future__ import annotations
-
 import asyncio
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +10,7 @@ from agentworld_util.clock import monotonic_ms
 pytestmark = pytest.mark.quick
 
 
-async def test_step_releases_waiters_even_if_the_node_loads_it_after_its_deadline(tmp_path: Path) -> None:
+async def test_step_releases_waiters_even_if_the_node_loads_it_after_its_deadline(tmp_path):
     file = tmp_path / TIME_FILE
     file.write_bytes(encode_time_state(TimeState(paused=True)))
     held = TimeControl(file)

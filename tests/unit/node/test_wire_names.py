@@ -1,7 +1,5 @@
 """Protocol names, topics and error codes are frozen, because a node that changed one could not talk to the others."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.codec import schema_table
@@ -41,7 +39,7 @@ from agentworld_node.sync import backfill, blobs, block_sync, clocks, genesis_ch
 from agentworld_node.sync.evidence import SharedEvidence
 
 
-def test_request_protocol_names_are_unchanged() -> None:
+def test_request_protocol_names_are_unchanged():
     used = {
         "get_blocks": block_sync.GET_BLOCKS,
         "get_batch": outlines.GET_BATCH,
@@ -70,11 +68,11 @@ def test_request_protocol_names_are_unchanged() -> None:
     assert used == {name: f"/aw/rr/1.0.0/{name}" for name in used}
 
 
-def test_retired_schema_numbers_are_not_reused() -> None:
+def test_retired_schema_numbers_are_not_reused():
     assert schema_table().keys().isdisjoint({34, 35})
 
 
-def test_gossip_topics_are_unchanged() -> None:
+def test_gossip_topics_are_unchanged():
     assert set(TOPICS) == {
         "action",
         "action.origins",
@@ -96,7 +94,7 @@ def test_gossip_topics_are_unchanged() -> None:
     }
 
 
-def test_wire_error_codes_and_their_retryable_subset_are_unchanged() -> None:
+def test_wire_error_codes_and_their_retryable_subset_are_unchanged():
     assert {
         "ERR_NOT_FOUND",
         "ERR_BAD_REQUEST",
@@ -142,6 +140,6 @@ KINDS: dict[type[AgentWorldError], tuple[str, str]] = {
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.__name__)
-def test_every_error_class_keeps_its_code_and_wire_code(kind: type[AgentWorldError]) -> None:
+def test_every_error_class_keeps_its_code_and_wire_code(kind):
     assert (kind.code, kind.wire) == KINDS[kind]
     assert len({code for code, _ in KINDS.values()}) == len(KINDS)

@@ -1,7 +1,5 @@
 """A node that cannot write names the cause: a full disk, its size limit, or a lock that another process holds."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -9,7 +7,6 @@ import sqlite3
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.messages import PREVOTE, Round
 from agentworld_node.ledger.ledger import Ledger
@@ -46,9 +43,7 @@ def alerts_of(node: RunningNode) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", ["world.sqlite", "votes.sqlite"])
-async def test_locked_database_is_reported_as_locked_and_not_as_full(
-    node: RunningNode, name: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_locked_database_is_reported_as_locked_and_not_as_full(node, name, text_snapshot):
     agents, actions = registrations(1)
     late = agents[0].act("agent.move", {"to": [1, 1]})
     async with node.client(patience=0) as client:
@@ -70,7 +65,7 @@ async def test_locked_database_is_reported_as_locked_and_not_as_full(
         assert (await client.submit([late], wait=True))[0]["status"] == "committed"
 
 
-async def test_write_to_another_database_does_not_clear_the_write_problem(tmp_path: Path) -> None:
+async def test_write_to_another_database_does_not_clear_the_write_problem(tmp_path):
     chain = long_chain(2)
     with contextlib.closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
         ledger.persistence.retry_seconds = 0.01
@@ -83,13 +78,13 @@ async def test_write_to_another_database_does_not_clear_the_write_problem(tmp_pa
         assert ledger.write_problem is None
 
 
-async def test_the_size_limit_is_not_reported_as_a_small_volume(node: RunningNode) -> None:
+async def test_the_size_limit_is_not_reported_as_a_small_volume(node):
     node.node.ledger.set_size_limit(1)
     messages = [node.node.health.not_ready(), alerts_of(node)["disk_full"], node.node.progress.verdict().message]
     assert [message for message in messages if "maxBlobBytes" not in message or "volume" in message] == []
 
 
-async def test_a_node_announces_that_it_will_be_full(node: RunningNode) -> None:
+async def test_a_node_announces_that_it_will_be_full(node):
     ledger, disk = node.node.ledger, node.node.disk
     await eventually(lambda: node.node.health.not_ready() is None)
     ledger.set_size_limit(ledger.persistence.used_bytes + 1_000_000)

@@ -1,7 +1,5 @@
 """The access policy of a World: its Secrets and pods, revocations, and the conditions."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -69,7 +67,7 @@ def condition(harness: Harness, kind: str = "AccessApplied") -> tuple[str, str]:
     return harness.condition("World", "aurora", kind)
 
 
-async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> None:
+async def test_new_world_starts_closed_and_is_polled_on_the_internal_port():
     harness = await running(1)
     assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
     token = entry(harness, "aurora-token-default")
@@ -87,7 +85,7 @@ async def test_new_world_starts_closed_and_is_polled_on_the_internal_port() -> N
 
 
 @pytest.mark.parametrize("is_invalid", [False, True])
-async def test_closing_an_opened_world_keeps_the_default_token_and_restarts_no_pod(is_invalid: bool) -> None:
+async def test_closing_an_opened_world_keeps_the_default_token_and_restarts_no_pod(is_invalid):
     access = {"anonymous": "Submit", "tokens": [DEFAULT, TEAM]}
     harness = await running(1, gateway={"access": access}, network={"peers": "Anyone"})
     token, dropped, restarts = entry(harness, "aurora-token-default"), entry(harness), [*harness.nodes.restarts]
@@ -103,7 +101,7 @@ async def test_closing_an_opened_world_keeps_the_default_token_and_restarts_no_p
     assert (condition(harness), policy_of(harness).peers) == (APPLIED, "Members")
 
 
-async def test_missing_and_expiring_certificates_are_reported() -> None:
+async def test_missing_and_expiring_certificates_are_reported():
     harness = await running(1)
     await harness.edit(gateway={"tls": TLS})
     assert condition(harness, "CertificateValid") == ("False", "CertificateUnusable")
@@ -118,7 +116,7 @@ async def test_missing_and_expiring_certificates_are_reported() -> None:
     assert harness.outcome.requeue_seconds == 3600
 
 
-async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap() -> None:
+async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap():
     harness = await with_team_token()
     old, restarts = entry(harness), [*harness.nodes.restarts]
     set_tokens(harness, {**TEAM, "generation": 2, "overlap": "10m"})
@@ -133,7 +131,7 @@ async def test_rotation_restarts_no_pod_and_sets_a_timer_for_the_overlap() -> No
 
 
 @pytest.mark.parametrize("obstacle", ["hold", "invalid", "invalid world", "failure", "undeletable"])
-async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obstacle: str) -> None:
+async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obstacle):
     harness = await with_team_token()
     token = entry(harness)
     set_tokens(harness, AUDIT)  # its Secret does not exist
@@ -155,7 +153,7 @@ async def test_revocation_takes_one_reconcile_despite_an_unrelated_problem(obsta
     assert accepting(harness, token) == []
 
 
-async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> None:
+async def test_missing_token_secret_stalls_the_world_until_it_is_created():
     harness = await with_team_token()
     set_tokens(harness, TEAM, AUDIT)
     await harness.passes(8)
@@ -170,7 +168,7 @@ async def test_missing_token_secret_stalls_the_world_until_it_is_created() -> No
     assert (condition(harness), len(accepting(harness, VALUE))) == (APPLIED, 2)
 
 
-async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy() -> None:
+async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy():
     harness = await with_team_token()
     token, harness.nodes.stale_mounts = entry(harness), ["aurora-gateway-0"]
     set_tokens(harness)
@@ -182,7 +180,7 @@ async def test_pod_is_annotated_again_while_its_node_reports_an_old_policy() -> 
     assert accepting(harness, token) == []
 
 
-async def test_silent_node_and_pause_are_never_reported_as_applied() -> None:
+async def test_silent_node_and_pause_are_never_reported_as_applied():
     harness = await with_team_token()
     harness.nodes.unreachable = ["aurora-gateway-0"]
     await harness.once()
@@ -194,7 +192,7 @@ async def test_silent_node_and_pause_are_never_reported_as_applied() -> None:
 
 
 @pytest.mark.parametrize("lost", [["internal"], ["access"], ["internal", "access"], ["token-team"]])
-async def test_deleted_secrets_are_generated_again(lost: list[str]) -> None:
+async def test_deleted_secrets_are_generated_again(lost):
     harness = await with_team_token()
     key, token = entry(harness, "aurora-internal", "key"), entry(harness)
     for name in lost:
@@ -205,7 +203,7 @@ async def test_deleted_secrets_are_generated_again(lost: list[str]) -> None:
     assert bool(accepting(harness, token)) == (lost != ["token-team"])
 
 
-async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_pod() -> None:
+async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_pod():
     harness = await with_team_token()
     write_secret(harness, "aurora-token-other", {"token": VALUE})
     set_tokens(harness, TEAM, {"name": "other", "role": "Submit"})
@@ -215,7 +213,7 @@ async def test_foreign_token_secret_is_neither_used_nor_changed_and_blocks_no_po
     assert (condition(harness), len(accepting(harness, entry(harness)))) == (("False", "TokenUnusable"), 2)
 
 
-async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key() -> None:
+async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_key():
     harness = await with_team_token()
     token, uid = entry(harness), harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
@@ -227,7 +225,7 @@ async def test_retained_world_keeps_its_tokens_but_not_the_copy_of_the_private_k
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch):
     before, harness, _, _ = await buckets.lost_world()
     buckets.Buckets(monkeypatch).fill("old", before, ("", 6))
     buckets.apply(harness, identityRef=buckets.IDENTITY)
@@ -237,7 +235,7 @@ async def test_world_that_is_restored_from_a_bucket_starts_closed(monkeypatch: p
     assert accepting(harness, entry(harness)) == sorted(harness.nodes.nodes)
 
 
-async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_client_out() -> None:
+async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_client_out():
     for writes in range(1, 9):
         harness = await with_team_token()
         old = entry(harness)
@@ -261,27 +259,25 @@ async def test_operator_that_is_killed_at_any_write_of_a_rotation_never_locks_a_
         ({"observers": {**EXPOSED, "replicas": 0}, "network": {"peers": "Anyone"}}, ""),
     ],
 )
-async def test_exposure_that_defeats_the_tokens_is_only_a_warning(spec: dict[str, Any], reason: str) -> None:
+async def test_exposure_that_defeats_the_tokens_is_only_a_warning(spec, reason):
     harness = await running(1, **spec)
     assert condition(harness, "ExposedUnprotected")[1] == reason
     assert [condition(harness, kind)[0] for kind in ("Ready", "Degraded", "Reconciling")] == ["True", "False", "False"]
 
 
 @pytest.mark.parametrize(("peers", "reasons"), [("Members", []), ("Anyone", ["NoAccessControl"])])
-def test_open_peer_port_of_a_party_is_a_warning(peers: str, reasons: list[str]) -> None:
+def test_open_peer_port_of_a_party_is_a_warning(peers, reasons):
     spec = world("aurora", join={}, network={"peers": peers}).spec
     assert [finding.reason for finding in exposure_findings(spec, open_pods=())] == reasons
 
 
 @pytest.mark.parametrize(("exposure", "count"), [({"join": {}}, 1), ({}, 0)])
-def test_a_pod_without_an_access_file_is_a_warning_if_the_world_is_exposed(
-    exposure: dict[str, Any], count: int
-) -> None:
+def test_a_pod_without_an_access_file_is_a_warning_if_the_world_is_exposed(exposure, count):
     findings = exposure_findings(world("aurora", **exposure).spec, open_pods=["aurora-0"])
     assert ["submit actions at aurora-0" in finding.message for finding in findings] == [True] * count
 
 
-async def test_longest_world_name_leaves_room_for_the_access_secrets() -> None:
+async def test_longest_world_name_leaves_room_for_the_access_secrets():
     harness = Harness(name := "w" * MAX_WORLD_NAME)
     harness.apply("World", name, validators={"replicas": 1})
     await harness.settle()
@@ -290,7 +286,7 @@ async def test_longest_world_name_leaves_room_for_the_access_secrets() -> None:
         assert max(map(len, secret["metadata"]["labels"].values())) <= 63  # the name itself may have 253 characters
 
 
-async def test_world_whose_peer_port_is_8081_gets_another_internal_port() -> None:
+async def test_world_whose_peer_port_is_8081_gets_another_internal_port():
     harness = await running(1, network={"port": 8081})
     ports = harness.kube.read("Pod", "aurora-0")["spec"]["containers"][0]["ports"]
     assert {port["name"]: port["containerPort"] for port in ports} == {"p2p": 8081, "http": 8080, "internal": 8082}
@@ -303,7 +299,7 @@ async def test_world_whose_peer_port_is_8081_gets_another_internal_port() -> Non
 
 
 @pytest.mark.parametrize("name", ["aurora-access", "aurora-internal"])
-async def test_secret_of_the_user_with_a_generated_name_is_kept_and_reported(name: str) -> None:
+async def test_secret_of_the_user_with_a_generated_name_is_kept_and_reported(name):
     harness = Harness()
     write_secret(harness, name, {"token": VALUE})
     before = json.dumps(harness.kube.read("Secret", name))
@@ -316,7 +312,7 @@ async def test_secret_of_the_user_with_a_generated_name_is_kept_and_reported(nam
     assert [condition(harness), condition(harness, "Ready")] == [APPLIED, APPLIED]
 
 
-async def test_no_validator_is_replaced_while_the_access_secret_is_refused() -> None:
+async def test_no_validator_is_replaced_while_the_access_secret_is_refused():
     harness = await running(1, gateway={"replicas": 0})
     harness.kube.remove("Secret", "aurora-access")
     harness.kube.forbidden.append("apply Secret aurora-access")

@@ -1,7 +1,5 @@
 """The AgentKey reconcile and its scheduling. The governance steps are tested in tests/unit/control."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from typing import Any
@@ -63,7 +61,7 @@ def events(harness: Harness) -> list[tuple[str, str]]:
     return sorted((item["type"], item["reason"]) for item in found if item["involvedObject"]["kind"] == "AgentKey")
 
 
-async def test_a_change_is_reported_once_and_survives_a_pause(harness: Harness, ledger: World) -> None:
+async def test_a_change_is_reported_once_and_survives_a_pause(harness, ledger):
     apply(harness, publicKey=NEW)
     assert await once(harness) == KeysOutcome()
     assert (state(harness), harness.status("AgentKey", "ada")["sinceHeight"]) == (
@@ -82,7 +80,7 @@ async def test_a_change_is_reported_once_and_survives_a_pause(harness: Harness, 
     assert (await once(harness), state(harness)) == (KeysOutcome(), "Stalled Drifted")
 
 
-async def test_a_ban_takes_precedence_and_its_deletion_does_not_lift_it(harness: Harness, ledger: World) -> None:
+async def test_a_ban_takes_precedence_and_its_deletion_does_not_lift_it(harness, ledger):
     apply(harness, publicKey=NEW)
     await once(harness)
     apply(harness, "ban", banned=True)
@@ -95,7 +93,7 @@ async def test_a_ban_takes_precedence_and_its_deletion_does_not_lift_it(harness:
     assert (state(harness), await ledger.proposals()) == ("Stalled Drifted", ["applied", "applied"])
 
 
-async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness: Harness, ledger: World) -> None:
+async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness, ledger):
     await ledger.set_governance("gov", "two", threshold=2)
     apply(harness, banned=True)
     assert (await once(harness)).requeue_seconds == reconcile.RETRY_SECONDS
@@ -104,9 +102,7 @@ async def test_the_proposal_of_the_last_deleted_resource_is_withdrawn(harness: H
     assert (await once(harness), await ledger.proposals()) == (KeysOutcome(), ["rejected"])
 
 
-async def test_a_ban_among_settled_keys_takes_few_requests(
-    harness: Harness, ledger: World, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_ban_among_settled_keys_takes_few_requests(harness, ledger, monkeypatch):
     for number in range(130):
         harness.apply("AgentKey", f"p{number}", world="aurora", agentId=f"p{number}", publicKey=NEW)
     assert await once(harness) == KeysOutcome()
@@ -119,13 +115,13 @@ async def test_a_ban_among_settled_keys_takes_few_requests(
 
 
 @pytest.mark.parametrize(("field", "reason"), [("paused", "Paused"), ("hibernated", "Hibernated")])
-async def test_a_ban_in_a_stopped_world_is_not_shown_as_finished(harness: Harness, field: str, reason: str) -> None:
+async def test_a_ban_in_a_stopped_world_is_not_shown_as_finished(harness, field, reason):
     harness.kube.merge("World", "aurora", {"spec": {field: True}})
     apply(harness, banned=True)
     assert (await once(harness), state(harness)) == (KeysOutcome(), f"Reconciling {reason}")
 
 
-async def test_a_missing_world_stalls_after_a_grace_period(harness: Harness) -> None:
+async def test_a_missing_world_stalls_after_a_grace_period(harness):
     apply(harness, banned=True)
     harness.kube.remove("World", "aurora")
     assert (await once(harness)).requeue_seconds
@@ -135,14 +131,14 @@ async def test_a_missing_world_stalls_after_a_grace_period(harness: Harness) -> 
     assert state(harness) == "Stalled WorldMissing"
 
 
-async def test_an_invalid_resource_and_an_old_world_stall_at_once(harness: Harness) -> None:
+async def test_an_invalid_resource_and_an_old_world_stall_at_once(harness):
     apply(harness, banned=True)
     apply(harness, "broken")
     await once(harness)
     assert (state(harness), state(harness, "broken")) == ("Stalled ProtocolTooOld", "Stalled InvalidSpec")
 
 
-async def test_a_failed_withdrawal_is_repeated(harness: Harness, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_withdrawal_is_repeated(harness, monkeypatch):
     monkeypatch.setattr(KeyAssigner, "assign", AsyncMock(side_effect=NotAvailable("no answer")))
     assert not (await once(harness)).is_settled
     apply(harness, banned=True)
@@ -150,9 +146,7 @@ async def test_a_failed_withdrawal_is_repeated(harness: Harness, monkeypatch: py
     assert "no answer" in harness.message("AgentKey", "ada", "Ready")
 
 
-async def test_settled_keys_are_checked_only_after_an_edit_or_at_a_resync(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_settled_keys_are_checked_only_after_an_edit_or_at_a_resync(harness, monkeypatch):
     monkeypatch.setattr(KeyAssigner, "assign", AsyncMock(return_value=Plan({})))
     async with operating(harness) as operator:
 
@@ -169,7 +163,7 @@ async def test_settled_keys_are_checked_only_after_an_edit_or_at_a_resync(
         assert await is_checked_within(360)
 
 
-async def test_a_ban_does_not_wait_for_the_reconcile_of_its_world(harness: Harness) -> None:
+async def test_a_ban_does_not_wait_for_the_reconcile_of_its_world(harness):
     async with operating(harness) as operator:
         await asyncio.sleep(5)
         apply(harness, banned=True)
@@ -178,9 +172,7 @@ async def test_a_ban_does_not_wait_for_the_reconcile_of_its_world(harness: Harne
 
 
 @pytest.mark.parametrize("status", [403, 404])
-async def test_a_missing_crd_stops_neither_worlds_nor_modules(
-    harness: Harness, monkeypatch: pytest.MonkeyPatch, status: int
-) -> None:
+async def test_a_missing_crd_stops_neither_worlds_nor_modules(harness, monkeypatch, status):
     assign = AsyncMock(return_value=Plan({}))
     harness.fail_lists(KubernetesError("no such resource", status=status), "AgentKey")
     monkeypatch.setattr(KeyAssigner, "assign", assign)

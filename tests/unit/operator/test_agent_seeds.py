@@ -1,7 +1,5 @@
 """Tests that the Secrets of ``spec.agentKeySecrets`` are created once, retained, backed up and restored."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -20,7 +18,7 @@ def seed_of(harness: Harness, name: str = "folk") -> str:
     return data_of(harness.kube.read("Secret", name))["seed"].decode()
 
 
-async def test_seeds_are_distinct_and_outlive_the_field_and_the_world() -> None:
+async def test_seeds_are_distinct_and_outlive_the_field_and_the_world():
     harness = await running(1, agentKeySecrets=["folk", "models"])
     seed = seed_of(harness)
     assert seed != seed_of(harness, "models")
@@ -32,7 +30,7 @@ async def test_seeds_are_distinct_and_outlive_the_field_and_the_world() -> None:
     assert "ownerReferences" not in harness.kube.read("Secret", "folk")["metadata"]
 
 
-async def test_deleted_seed_is_reported_until_the_user_restores_it() -> None:
+async def test_deleted_seed_is_reported_until_the_user_restores_it():
     harness = await running(1, agentKeySecrets=["folk"], backup=BACKUP)
     seed = seed_of(harness)
     harness.kube.remove("Secret", "folk")
@@ -45,7 +43,7 @@ async def test_deleted_seed_is_reported_until_the_user_restores_it() -> None:
     assert decrypted_backup(harness).agent_seeds == {"folk": seed}
 
 
-async def test_an_edit_of_the_seed_is_backed_up_and_restored_with_the_previous_seed() -> None:
+async def test_an_edit_of_the_seed_is_backed_up_and_restored_with_the_previous_seed():
     harness = await running(1, agentKeySecrets=["folk"], backup=BACKUP)
     assert not harness.kube.read("Secret", "folk").get("immutable")
     entries = {"seed": "n" * 64, "previous": seed_of(harness)}
@@ -62,14 +60,14 @@ async def test_an_edit_of_the_seed_is_backed_up_and_restored_with_the_previous_s
 
 
 @pytest.mark.parametrize("name", ["aurora-sinks", "aurora-0-keys"])
-async def test_name_of_another_secret_is_reported(name: str) -> None:
+async def test_name_of_another_secret_is_reported(name):
     harness = await running(1, agentKeySecrets=[name])
     assert harness.condition("World", "aurora", "Degraded") == MISSING
     assert name in harness.message("World", "aurora", "Degraded")
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_restore_recreates_seeds_and_reports_one_that_the_backup_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_restore_recreates_seeds_and_reports_one_that_the_backup_lacks(monkeypatch):
     before, after, _, _ = await lost_world(agentKeySecrets=["folk"])
     Buckets(monkeypatch).fill("old", before, ("", 6))
     apply(after, identityRef=IDENTITY)
@@ -78,7 +76,7 @@ async def test_restore_recreates_seeds_and_reports_one_that_the_backup_lacks(mon
     assert "Secret models is missing" in after.message("World", "aurora", "Degraded")
 
 
-def test_backup_mentions_seeds_only_if_it_has_some() -> None:
+def test_backup_mentions_seeds_only_if_it_has_some():
     backup = KeyBackup(manifests=(), keys={}, identities={})
     assert b"agentSeeds" not in backup.encode()
     with_seed = dataclasses.replace(backup, agent_seeds={"folk": "a" * 64})

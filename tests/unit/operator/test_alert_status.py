@@ -1,12 +1,9 @@
 """Tests of the alert counters, dead letters and replay schedule in the World status."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import AlertsState, LastAlert, ReplayState, SinkState
 from tests.unit.operator.harness import START_MS, Harness, mentioning, running
@@ -22,7 +19,7 @@ def row(harness: Harness, name: str) -> dict[str, Any]:
     return next(row for row in harness.world["replay"] if row["targetNode"] == name)
 
 
-async def test_alerts_are_counted_per_validator_and_in_total() -> None:
+async def test_alerts_are_counted_per_validator_and_in_total():
     harness = await running(4)
     raised = LastAlert(node_id="aurora-3", code="reconcile_diverged", raised_ms=START_MS)
     harness.nodes.alerts = {
@@ -42,7 +39,7 @@ async def test_alerts_are_counted_per_validator_and_in_total() -> None:
 
 
 @pytest.mark.slow
-async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot: SnapshotAssertion) -> None:
+async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot):
     harness = await running(2)
     dead = AlertsState(accepted=2, dead=2, sinks=(SinkState(name="webhook", error="refuses connections"),))
     harness.nodes.alerts = {"aurora-1": dead}
@@ -62,7 +59,7 @@ async def test_dead_letters_emit_one_event_until_all_are_delivered(text_snapshot
     assert len(harness.events("DeadLettersReplayed")) == 1
 
 
-async def test_replay_row_follows_the_interval_and_shows_the_advisor_decision() -> None:
+async def test_replay_row_follows_the_interval_and_shows_the_advisor_decision():
     harness = await running(2)
     replay = ReplayState(last_ms=START_MS, replayed=3)
     harness.nodes.alerts = {"aurora-1": AlertsState(accepted=9, dead=9, replay=replay)}
@@ -80,7 +77,7 @@ async def test_replay_row_follows_the_interval_and_shows_the_advisor_decision() 
     assert shown["decision"] == "80 a run"
 
 
-async def test_alerts_with_names_that_violate_the_schema_are_left_out_of_the_status() -> None:
+async def test_alerts_with_names_that_violate_the_schema_are_left_out_of_the_status():
     harness = await running(2)
     strange = tuple(
         LastAlert(node_id=name, code=code) for name, code in (("Ä", "x"), ("aurora-0", ""), ("a", "c" * 65))

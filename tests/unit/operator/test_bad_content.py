@@ -1,7 +1,5 @@
 """Tests that content which cannot be decoded, in a ConfigMap, a Secret or an annotation, does not fail a reconcile."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -34,7 +32,7 @@ REFERENCES: dict[str, tuple[str, str, dict[str, Any]]] = {
 
 @pytest.mark.parametrize("content", [*CONTENTS, "not base64"])
 @pytest.mark.parametrize("reference", REFERENCES)
-async def test_bad_content_in_a_referenced_object_is_reported_with_its_name(reference: str, content: str) -> None:
+async def test_bad_content_in_a_referenced_object_is_reported_with_its_name(reference, content):
     harness = Harness()
     entries = dict.fromkeys(ENTRIES, to_base64(CONTENTS[content]) if content in CONTENTS else "?!")
     for kind, field in (("Secret", "data"), ("ConfigMap", "binaryData")):
@@ -49,7 +47,7 @@ async def test_bad_content_in_a_referenced_object_is_reported_with_its_name(refe
     assert "ConfigMap bad" in messages or "Secret bad" in messages
 
 
-async def test_deep_json_in_the_objects_of_a_world_is_replaced() -> None:
+async def test_deep_json_in_the_objects_of_a_world_is_replaced():
     harness = await running(1, gateway={"access": {"tokens": [{"name": "team", "role": "Submit"}]}})
     files = dict(harness.kube.read("ConfigMap", "aurora-config")["data"])
     harness.kube.merge("ConfigMap", "aurora-config", {"data": dict.fromkeys(files, DEEP.decode())})
@@ -59,7 +57,7 @@ async def test_deep_json_in_the_objects_of_a_world_is_replaced() -> None:
     assert (harness.world["phase"], harness.kube.read("ConfigMap", "aurora-config")["data"]) == ("Ready", files)
 
 
-async def test_a_damaged_record_of_a_restore_is_named() -> None:
+async def test_a_damaged_record_of_a_restore_is_named():
     harness = await running(1)
     harness.kube.merge("ConfigMap", "aurora-genesis", {"metadata": {"annotations": {RESTORED_FROM: DEEP.decode()}}})
     with pytest.raises(InvalidField, match=f"{RESTORED_FROM} of ConfigMap aurora-genesis"):

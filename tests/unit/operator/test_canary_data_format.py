@@ -1,12 +1,9 @@
 """Tests that a validator is not replaced by an image that cannot read its data, as after `helm rollback`."""
 
-from __future__ import annotations
-
 import sys
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli import main
 from agentworld_cli.commands.version import version
@@ -21,8 +18,8 @@ pytestmark = pytest.mark.quick
 @pytest.mark.slow
 @pytest.mark.parametrize(("data_format", "is_replaced"), [(FORMAT, True), (0, True), (FORMAT + 1, False)])
 async def test_the_canary_checks_the_data_format_of_the_running_validator(
-    data_format: int, is_replaced: bool, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+    data_format, is_replaced, monkeypatch, text_snapshot
+):
     harness = await running(1)
     harness.nodes.data_format = data_format
     step, old_uid = harness.nodes.step, harness.kube.read("Pod", "aurora-0")["metadata"]["uid"]
@@ -56,7 +53,7 @@ async def test_the_canary_checks_the_data_format_of_the_running_validator(
         assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-def test_the_canary_command_reports_a_newer_format_without_a_traceback(monkeypatch, capsys) -> None:
+def test_the_canary_command_reports_a_newer_format_without_a_traceback(monkeypatch, capsys):
     monkeypatch.setenv(REQUIRED_FORMAT_VARIABLE, str(FORMAT + 1))
     monkeypatch.setattr("sys.argv", ["agentworld", "version"])
     monkeypatch.setattr("os._exit", sys.exit)  # Once obstore has been imported, the command would end this process.

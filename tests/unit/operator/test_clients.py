@@ -5,7 +5,6 @@ import dataclasses
 import json
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from pathlib import Path
 from typing import Any
 
 import aiohttp
@@ -58,7 +57,7 @@ async def kube(handler: Handler) -> AsyncIterator[KubernetesApi]:
             await api.close()
 
 
-async def test_apply_uses_server_side_apply_with_the_operators_field_manager() -> None:
+async def test_apply_uses_server_side_apply_with_the_operators_field_manager():
     seen: dict[str, Any] = {}
 
     async def handler(request: web.Request) -> web.Response:
@@ -77,7 +76,7 @@ async def test_apply_uses_server_side_apply_with_the_operators_field_manager() -
     }
 
 
-async def test_clients_ignore_proxy_environment_variables(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clients_ignore_proxy_environment_variables(monkeypatch):
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({"node_id": "v"})
 
@@ -88,7 +87,7 @@ async def test_clients_ignore_proxy_environment_variables(monkeypatch: pytest.Mo
         assert (await node_client(session, address).status())["node_id"] == "v"
 
 
-async def test_read_is_retried_after_a_429_with_retry_after(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_read_is_retried_after_a_429_with_retry_after(tmp_path, monkeypatch):
     answers = [web.json_response({}, status=429, headers={"Retry-After": "0"}), web.json_response({"items": []})]
 
     async def handler(_request: web.Request) -> web.Response:
@@ -112,7 +111,7 @@ async def test_read_is_retried_after_a_429_with_retry_after(tmp_path: Path, monk
     assert not answers
 
 
-async def test_read_times_out_if_the_api_server_keeps_throttling() -> None:
+async def test_read_times_out_if_the_api_server_keeps_throttling():
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({}, status=429, headers={"Retry-After": "60"})
 
@@ -122,7 +121,7 @@ async def test_read_times_out_if_the_api_server_keeps_throttling() -> None:
         assert caught.value.status == 0, "a timeout has no HTTP status"
 
 
-async def test_list_follows_pagination_and_requests_are_counted() -> None:
+async def test_list_follows_pagination_and_requests_are_counted():
     async def handler(request: web.Request) -> web.Response:
         assert request.query["labelSelector"] == "a=b"
         if "continue" in request.query:
@@ -139,9 +138,7 @@ async def test_list_follows_pagination_and_requests_are_counted() -> None:
     ("status", "reason", "expected"),
     [(409, "AlreadyExists", AlreadyExists), (409, "Conflict", Conflict), (403, "Forbidden", KubernetesError)],
 )
-async def test_api_errors_are_typed_and_keep_the_server_message(
-    status: int, reason: str, expected: type[Exception]
-) -> None:
+async def test_api_errors_are_typed_and_keep_the_server_message(status, reason, expected):
     async def handler(_request: web.Request) -> web.Response:
         return web.json_response({"reason": reason, "message": "because"}, status=status)
 
@@ -150,7 +147,7 @@ async def test_api_errors_are_typed_and_keep_the_server_message(
             await api.create({"kind": "Pod", "metadata": {"name": "p", "namespace": "n"}})
 
 
-async def test_missing_object_reads_as_none_and_deleting_it_succeeds() -> None:
+async def test_missing_object_reads_as_none_and_deleting_it_succeeds():
     async def handler(request: web.Request) -> web.Response:
         status = 409 if request.path.endswith("replaced") else 404
         return web.json_response({"reason": "x", "message": "y"}, status=status)
@@ -161,7 +158,7 @@ async def test_missing_object_reads_as_none_and_deleting_it_succeeds() -> None:
         await api.delete("Pod", "n", "replaced", uid="u")
 
 
-async def test_unreachable_api_server_raises_kubernetes_error(silent_address: str) -> None:
+async def test_unreachable_api_server_raises_kubernetes_error(silent_address):
     api = connection_to(silent_address, timeout_seconds=2)
     with pytest.raises(KubernetesError) as caught:
         await api.get("Pod", "n", "p")
@@ -169,7 +166,7 @@ async def test_unreachable_api_server_raises_kubernetes_error(silent_address: st
     await api.close()
 
 
-async def test_status_patches_go_to_the_subresource() -> None:
+async def test_status_patches_go_to_the_subresource():
     seen: list[Any] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -182,7 +179,7 @@ async def test_status_patches_go_to_the_subresource() -> None:
     assert seen == [(path, "application/merge-patch+json", {"status": {"phase": "Ready"}})]
 
 
-async def test_fenced_client_can_read_but_not_write() -> None:
+async def test_fenced_client_can_read_but_not_write():
     asked: list[str] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -208,7 +205,7 @@ async def test_fenced_client_can_read_but_not_write() -> None:
         assert asked == ["GET"]
 
 
-async def test_revocation_is_sent_to_a_node_as_cbor() -> None:
+async def test_revocation_is_sent_to_a_node_as_cbor():
     seen: list[Any] = []
 
     async def handler(request: web.Request) -> web.Response:
@@ -222,7 +219,7 @@ async def test_revocation_is_sent_to_a_node_as_cbor() -> None:
     assert seen == [(path, {}, STATEMENT), (path, {"force": "1"}, STATEMENT)]
 
 
-async def test_node_client_does_not_retry_follow_redirects_or_accept_huge_responses() -> None:
+async def test_node_client_does_not_retry_follow_redirects_or_accept_huge_responses():
     asked: list[str] = []
 
     async def handler(request: web.Request) -> web.StreamResponse:

@@ -1,8 +1,5 @@
 """Tests of the CA bundle, the operator's cloud identity, the inputs of pod templates and the gateways' budget."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -40,7 +37,7 @@ def bundle(text: str) -> dict[str, Any]:
     return {"apiVersion": "v1", "kind": "ConfigMap", "metadata": metadata, "data": {"ca.crt": text}}
 
 
-async def test_bundle_is_reported_until_it_is_valid_and_needs_no_restart() -> None:
+async def test_bundle_is_reported_until_it_is_valid_and_needs_no_restart():
     harness = await running(1)
     uid = harness.kube.read("Pod", "aurora-0")["metadata"]["uid"]
     await harness.edit(trust=TRUST)
@@ -58,9 +55,7 @@ async def test_bundle_is_reported_until_it_is_valid_and_needs_no_restart() -> No
 
 
 @pytest.mark.real_time
-async def test_restore_uses_the_operators_identity_only_with_a_grant(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_restore_uses_the_operators_identity_only_with_a_grant(tmp_path, monkeypatch):
     async with private_cloud(tmp_path, monkeypatch) as cloud:
         kube = Harness().kube
         kube.put(bundle(cloud.ca))
@@ -80,7 +75,7 @@ async def test_restore_uses_the_operators_identity_only_with_a_grant(
 
 
 @pytest.mark.real_time
-async def test_hibernation_without_a_grant_names_the_remedy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hibernation_without_a_grant_names_the_remedy(tmp_path, monkeypatch):
     async with private_cloud(tmp_path, monkeypatch) as cloud:
         harness = await running(1)
         store = {"bucket": "worlds", "endpoint": cloud.url, "credentials": "WorkloadIdentity"}
@@ -93,7 +88,7 @@ async def test_hibernation_without_a_grant_names_the_remedy(tmp_path: Path, monk
     "change",
     [{"prefix": "ab"}, {"prefix": "a/../b"}, {"prefix": "b"}, {"bucket": "other"}, {"endpoint": "https://localhost:2"}],
 )
-def test_grant_covers_only_its_namespace_and_location(change: dict[str, str]) -> None:
+def test_grant_covers_only_its_namespace_and_location(change):
     grants = parse_grants("default=https://localhost/worlds/a/,\n other=https://localhost/worlds/b")
     fields = {"bucket": "worlds", "prefix": "a", "endpoint": "https://localhost", "credentials": "WorkloadIdentity"}
     check_grant(grants, world(), bucket=ObjectStoreSpec(**fields), field="store")
@@ -102,7 +97,7 @@ def test_grant_covers_only_its_namespace_and_location(change: dict[str, str]) ->
 
 
 @pytest.mark.slow
-async def test_pods_are_replaced_only_when_the_value_of_a_variable_changes() -> None:
+async def test_pods_are_replaced_only_when_the_value_of_a_variable_changes():
     harness = await running(1)
     await harness.edit(validators={"template": TEMPLATE}, gateway={"template": TEMPLATE})
     assert "PROXY needs Secret proxy" in harness.message("World", "aurora", "Degraded")
@@ -123,7 +118,7 @@ async def test_pods_are_replaced_only_when_the_value_of_a_variable_changes() -> 
     assert all(new != old for new, old in zip(await pods(), before, strict=True))
 
 
-def test_canary_mounts_the_templates_volumes_and_no_keys() -> None:
+def test_canary_mounts_the_templates_volumes_and_no_keys():
     plan = plan_world(world(validators={"template": TEMPLATE}), [], [])
     pod = validator_pod(plan, plan.members[0], Image(reference="node:1"), claim="c")
     spec = canary_pod(plan.world.metadata, pod, pod, keeps_volume=False, now_ms=0)["spec"]
@@ -139,12 +134,12 @@ def test_canary_mounts_the_templates_volumes_and_no_keys() -> None:
         *({"volumeMounts": [{"name": "keys", "mountPath": path}]} for path in ("/", "/etc", "/data/x", "/a/../data")),
     ],
 )
-def test_unsafe_volumes_and_mounts_are_refused(change: dict[str, Any]) -> None:
+def test_unsafe_volumes_and_mounts_are_refused(change):
     with pytest.raises(InvalidField, match="volume"):
         world(validators={"template": TEMPLATE | change})
 
 
-def test_gateway_budget_never_blocks_a_drain_forever() -> None:
+def test_gateway_budget_never_blocks_a_drain_forever():
     two = world(gateway={"replicas": 2})
     pending = [{"metadata": {"name": "g", "uid": "1", "creationTimestamp": timestamp(1000)}}]
     refused = {"status": {"conditions": [{"type": "ReplicaFailure", "status": "True", "message": "quota"}]}}

@@ -1,7 +1,5 @@
 """Tests that JSON of any depth is decoded, and that only the values below the limit are lost."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -31,9 +29,7 @@ def cut(value: Any, levels: int) -> Any:
 
 
 @given(VALUES, TEXTS, st.integers(MAX_DEPTH - 4, MAX_DEPTH + 1))
-def test_exactly_the_values_below_the_limit_are_cut_whatever_the_strings_contain(
-    value: Any, text: str, depth: int
-) -> None:
+def test_exactly_the_values_below_the_limit_are_cut_whatever_the_strings_contain(value, text, depth):
     for level in range(depth):
         value = [text, value, text] if level % 2 else {text: value}
     assert decode_json(json.dumps(value, ensure_ascii=False)) == cut(value, MAX_DEPTH)
@@ -41,7 +37,7 @@ def test_exactly_the_values_below_the_limit_are_cut_whatever_the_strings_contain
 
 @pytest.mark.parametrize("depth", [MAX_DEPTH, 900, 10_000])
 @pytest.mark.parametrize(("opening", "closing"), [("[", "]"), ('{"a":', "}")])
-def test_a_deep_resource_is_invalid_and_its_neighbours_are_intact(depth: int, opening: str, closing: str) -> None:
+def test_a_deep_resource_is_invalid_and_its_neighbours_are_intact(depth, opening, closing):
     source = {"configMapRef": {"name": "rules"}, "entry": "town.py"}
     good, bad = (
         manifest("WorldModule", "town", {"world": "aurora", "source": source, "parameters": {"A": value}})
@@ -54,11 +50,11 @@ def test_a_deep_resource_is_invalid_and_its_neighbours_are_intact(depth: int, op
         parse_manifest(deep)
 
 
-def test_invalid_utf8_and_a_huge_number_do_not_fail_the_document() -> None:
+def test_invalid_utf8_and_a_huge_number_do_not_fail_the_document():
     assert decode_json(b'["\xff", ' + b"9" * 5000 + b", 1]") == ["\N{REPLACEMENT CHARACTER}", float("inf"), 1]
 
 
 @pytest.mark.parametrize("text", ["", "<html>", "[" * 5000, "]" * 100 + "[" * 5000, '["' + "[" * 5000], ids=len)
-def test_text_that_is_not_json_raises_a_value_error(text: str) -> None:
+def test_text_that_is_not_json_raises_a_value_error(text):
     with pytest.raises(json.JSONDecodeError):
         decode_json(text)

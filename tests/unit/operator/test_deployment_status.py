@@ -1,9 +1,5 @@
 """Tests that Helm, Flux and Argo CD wait for a change, fail if it cannot happen, and accept a stopped World."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 import yaml
 
@@ -40,7 +36,7 @@ async def assert_no_work_remains(harness: Harness) -> None:
     assert state() == before
 
 
-def test_every_kind_has_a_status_default_and_the_health_check() -> None:
+def test_every_kind_has_a_status_default_and_the_health_check():
     expected = {}
     for path in CRDS:
         spec = yaml.load(path.read_text(encoding="utf-8"), yaml.CSafeLoader)["spec"]
@@ -50,7 +46,7 @@ def test_every_kind_has_a_status_default_and_the_health_check() -> None:
     assert yaml.safe_load((ARGOCD / "argocd-cm.yaml").read_text(encoding="utf-8"))["data"] == expected
 
 
-async def test_a_key_that_is_created_before_its_world_waits_for_it() -> None:
+async def test_a_key_that_is_created_before_its_world_waits_for_it():
     harness = Harness()
     harness.apply(*KEY, world="aurora", validator="aurora-0")
     await harness.once()
@@ -71,7 +67,7 @@ async def test_a_key_that_is_created_before_its_world_waits_for_it() -> None:
     ],
     ids=["image", "validators", "gateways", "gateway_template", "hibernation"],
 )
-async def test_an_edit_is_in_progress_until_no_work_remains(edit: dict[str, Any]) -> None:
+async def test_an_edit_is_in_progress_until_no_work_remains(edit):
     harness = await running(1)
     harness.apply(*WORLD, **edit)
     await harness.once()
@@ -93,7 +89,7 @@ async def update_validator_and_disconnect(kind: str) -> tuple[Harness, str]:
 
 
 @pytest.mark.parametrize("kind", ["gateway", "observer"])
-async def test_an_update_waits_for_a_disconnected_follower_whose_pod_is_still_ready(kind: str) -> None:
+async def test_an_update_waits_for_a_disconnected_follower_whose_pod_is_still_ready(kind):
     harness, pod = await update_validator_and_disconnect(kind)
     assert verdict_of(harness, WORLD) == "InProgress"
     assert pod in harness.message(*WORLD, "Reconciling")
@@ -102,7 +98,7 @@ async def test_an_update_waits_for_a_disconnected_follower_whose_pod_is_still_re
     await assert_no_work_remains(harness)
 
 
-async def test_an_update_waits_for_the_result_of_a_probe_that_failed_just_before_the_gateway_reconnected() -> None:
+async def test_an_update_waits_for_the_result_of_a_probe_that_failed_just_before_the_gateway_reconnected():
     harness, pod = await update_validator_and_disconnect("gateway")
     harness.nodes.slow_sync = []
     harness.nodes.step()
@@ -118,7 +114,7 @@ async def test_an_update_waits_for_the_result_of_a_probe_that_failed_just_before
 
 
 @pytest.mark.parametrize(("name", "step"), [("aurora-0", "Overlap"), ("aurora-governance", "AsExpected")])
-async def test_a_rotation_is_reached_when_the_new_key_signs(name: str, step: str) -> None:
+async def test_a_rotation_is_reached_when_the_new_key_signs(name, step):
     harness, key = await running(1), ("MembershipKey", name)
     for generation in (2, 3):
         harness.apply(*key, generation=generation, rotation={"overlap": "1h"})
@@ -127,7 +123,7 @@ async def test_a_rotation_is_reached_when_the_new_key_signs(name: str, step: str
         assert harness.condition(*key, "Rotating")[1] == step
 
 
-async def test_a_revocation_is_reached_when_all_nodes_have_it_and_stays_so_in_hibernation() -> None:
+async def test_a_revocation_is_reached_when_all_nodes_have_it_and_stays_so_in_hibernation():
     harness = await running(1)
     key_id = harness.status(*KEY)["activeKeyId"]
     harness.apply(*KEY, revoked=[{"keyId": key_id}])
@@ -140,7 +136,7 @@ async def test_a_revocation_is_reached_when_all_nodes_have_it_and_stays_so_in_hi
     await assert_no_work_remains(harness)
 
 
-async def test_a_revocation_of_an_unknown_key_fails() -> None:
+async def test_a_revocation_of_an_unknown_key_fails():
     harness = await running(1)
     harness.apply(*KEY, revoked=[{"keyId": "0" * len(harness.status(*KEY)["activeKeyId"])}])
     assert await wait(harness, KEY) == "Failed"
@@ -148,7 +144,7 @@ async def test_a_revocation_of_an_unknown_key_fails() -> None:
 
 
 @pytest.mark.parametrize("field", ["paused", "hibernated"])
-async def test_a_stopped_world_postpones_a_rotation_but_fails_a_revocation(field: str) -> None:
+async def test_a_stopped_world_postpones_a_rotation_but_fails_a_revocation(field):
     harness = await running(1)
     await harness.edit(**{field: True})
     harness.apply(*KEY, generation=2)
@@ -160,7 +156,7 @@ async def test_a_stopped_world_postpones_a_rotation_but_fails_a_revocation(field
 
 
 @pytest.mark.parametrize("field", ["paused", "hibernated"])
-async def test_a_world_that_is_created_stopped_is_reached_but_not_ready(field: str) -> None:
+async def test_a_world_that_is_created_stopped_is_reached_but_not_ready(field):
     harness = Harness()
     harness.apply(*WORLD, validators={"replicas": 1}, **{field: True})
     assert await wait(harness) == "Current"
@@ -171,7 +167,7 @@ async def test_a_world_that_is_created_stopped_is_reached_but_not_ready(field: s
     assert harness.condition(*WORLD, "Ready")[0] == "True"
 
 
-async def test_a_suspended_validator_stays_a_member_and_is_reached_after_its_pod_has_stopped() -> None:
+async def test_a_suspended_validator_stays_a_member_and_is_reached_after_its_pod_has_stopped():
     harness = await running(4)
     harness.apply(*VALIDATOR, suspend=True)
     await harness.once()
@@ -184,9 +180,7 @@ async def test_a_suspended_validator_stays_a_member_and_is_reached_after_its_pod
 
 
 @pytest.mark.parametrize(("deleted_at", "expected"), [("2026-01-01T00:00:00Z", "InProgress"), (None, "Current")])
-async def test_hibernation_waits_for_an_ended_pod_only_if_it_is_terminating(
-    deleted_at: str | None, expected: str
-) -> None:
+async def test_hibernation_waits_for_an_ended_pod_only_if_it_is_terminating(deleted_at, expected):
     harness = await running(1)
     name = "aurora-0" if deleted_at else "aurora-gateway-0"  # an evicted pod of a Deployment may stay for days
     pod = harness.kube.read("Pod", name)
@@ -197,7 +191,7 @@ async def test_hibernation_waits_for_an_ended_pod_only_if_it_is_terminating(
     assert verdict_of(harness, WORLD) == expected
 
 
-async def test_an_update_outside_its_window_is_reached() -> None:
+async def test_an_update_outside_its_window_is_reached():
     harness = await running(1)
     harness.apply(*WORLD, image={"tag": "2"}, updateStrategy={"window": {"start": "22:00", "end": "23:00"}})
     assert await wait(harness) == "Current"
@@ -206,7 +200,7 @@ async def test_an_update_outside_its_window_is_reached() -> None:
 
 
 @pytest.mark.parametrize("gateways", [1, 0], ids=["gateway", "canary"])
-async def test_a_bad_image_fails_and_its_correction_succeeds(gateways: int) -> None:
+async def test_a_bad_image_fails_and_its_correction_succeeds(gateways):
     harness = await running(1, gateway={"replicas": gateways})
     harness.nodes.bad_images = ["node:bad"]
     harness.apply(*WORLD, image={"tag": "bad"})
@@ -217,7 +211,7 @@ async def test_a_bad_image_fails_and_its_correction_succeeds(gateways: int) -> N
     assert await wait(harness) == "Current"
 
 
-async def test_an_outage_fails_after_five_minutes_even_if_the_operator_restarts() -> None:
+async def test_an_outage_fails_after_five_minutes_even_if_the_operator_restarts():
     harness = await running(1)
     harness.nodes.unreachable = list(harness.nodes.nodes)
     await harness.once()
@@ -230,7 +224,7 @@ async def test_an_outage_fails_after_five_minutes_even_if_the_operator_restarts(
     assert verdict_of(harness, WORLD) == verdict_of(harness, VALIDATOR) == "Failed"
 
 
-async def test_an_invalid_spec_fails_at_once_and_leaves_unchecked_members_unknown() -> None:
+async def test_an_invalid_spec_fails_at_once_and_leaves_unchecked_members_unknown():
     harness = await running(1, hibernated=True)
     harness.apply(*WORLD, sequencer={"leaseDuration": "1s"})
     await harness.once()
@@ -240,7 +234,7 @@ async def test_an_invalid_spec_fails_at_once_and_leaves_unchecked_members_unknow
     assert [verdict_of(harness, item) for item in (WORLD, VALIDATOR, KEY)] == ["Failed", "InProgress", "InProgress"]
 
 
-async def test_a_warning_is_shown_without_failing_a_deployment() -> None:
+async def test_a_warning_is_shown_without_failing_a_deployment():
     harness = await running(1)
     harness.nodes.state_bytes, harness.nodes.state_limit_bytes = 90, 100
     assert await wait(harness) == "Current"

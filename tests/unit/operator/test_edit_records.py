@@ -1,7 +1,5 @@
 """Tests of what outlives a generated resource: a patch once it is acknowledged, and no field of a pruned manifest."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -49,7 +47,7 @@ def recorded(harness: Harness, key: tuple[str, str]) -> Any:
 
 @pytest.mark.parametrize("manager", ["kubectl-client-side-apply", "argocd-controller", "helm", "kubectl-edit"])
 @pytest.mark.parametrize(("key", "spec"), EDITS)
-async def test_only_a_tool_that_applies_manifests_leaves_no_record(key: Any, spec: Object, manager: str) -> None:
+async def test_only_a_tool_that_applies_manifests_leaves_no_record(key, spec, manager):
     harness = await running(1)
     patch(harness, key, spec, manager)
     await harness.once()
@@ -58,7 +56,7 @@ async def test_only_a_tool_that_applies_manifests_leaves_no_record(key: Any, spe
 
 @pytest.mark.parametrize("mark", ["meta.helm.sh/release-name", "argocd.argoproj.io/tracking-id"])
 @pytest.mark.parametrize("manager", ["terraform-provider-helm_v2.12.1_x5", "fleetagent", "kubectl-edit"])
-def test_a_tool_of_any_name_is_known_by_the_annotation_that_it_manages(manager: str, mark: str) -> None:
+def test_a_tool_of_any_name_is_known_by_the_annotation_that_it_manages(manager, mark):
     spec = {"suspend": True, "weight": 2}
     resource = manifest("Validator", "aurora-0", spec, labels={IMPLIED_LABEL: "true"}, annotations={mark: "worlds"})
     marked = {"f:metadata": {"f:annotations": {f"f:{mark}": {}}}, "f:spec": {"f:suspend": {}}}
@@ -71,7 +69,7 @@ def test_a_tool_of_any_name_is_known_by_the_annotation_that_it_manages(manager: 
 
 @pytest.mark.parametrize("is_server_side", [True, False])
 @pytest.mark.parametrize(("key", "spec"), EDITS)
-async def test_a_patch_that_has_moved_into_a_manifest_is_pruned(key: Any, spec: Object, is_server_side: bool) -> None:
+async def test_a_patch_that_has_moved_into_a_manifest_is_pruned(key, spec, is_server_side):
     harness = await running(1)
     patch(harness, key, spec)
     await harness.once()
@@ -86,7 +84,7 @@ async def test_a_patch_that_has_moved_into_a_manifest_is_pruned(key: Any, spec: 
 
 
 @pytest.mark.quick
-async def test_a_revocation_and_a_rotation_outlive_their_manifest() -> None:
+async def test_a_revocation_and_a_rotation_outlive_their_manifest():
     harness = await running(4)
     permanent = {"generation": 2, "revoked": [{"keyId": harness.status(*KEY)["activeKeyId"], "reason": "leaked"}]}
     harness.apply("World", "aurora", paused=True)
@@ -95,7 +93,7 @@ async def test_a_revocation_and_a_rotation_outlive_their_manifest() -> None:
     assert recorded(harness, KEY) == permanent
 
 
-async def test_a_patch_that_is_invalid_without_the_manifest_goes_with_it() -> None:
+async def test_a_patch_that_is_invalid_without_the_manifest_goes_with_it():
     harness = await running(1)
     apply(harness, KEY, {"rotation": {"overlap": "1m"}})
     patch(harness, KEY, {"rotation": {"interval": "1h"}, "generation": 2})
@@ -104,7 +102,7 @@ async def test_a_patch_that_is_invalid_without_the_manifest_goes_with_it() -> No
 
 
 @pytest.mark.parametrize(("key", "spec"), EDITS)
-async def test_a_record_of_0_6_0_brings_back_a_patch_that_an_apply_can_change(key: Any, spec: Object) -> None:
+async def test_a_record_of_0_6_0_brings_back_a_patch_that_an_apply_can_change(key, spec):
     harness = await running(1)
     patch(harness, key, spec)
     await harness.once()
@@ -124,7 +122,7 @@ async def test_a_record_of_0_6_0_brings_back_a_patch_that_an_apply_can_change(ke
     apply(harness, key, {"weight": 3} if key == VALIDATOR else {"rotation": {"interval": "72h"}})
 
 
-async def test_the_operator_keeps_no_field_of_a_resource_that_it_has_restored() -> None:
+async def test_the_operator_keeps_no_field_of_a_resource_that_it_has_restored():
     harness = Harness()
     created = await harness.kube.create(manifest("Validator", "extra", {"world": "aurora", "weight": 2}))
     released = await harness.kube.patch("Validator", "default", "extra", release_patch(created) or {})
@@ -132,7 +130,7 @@ async def test_the_operator_keeps_no_field_of_a_resource_that_it_has_restored() 
     assert release_patch(released) is None
 
 
-async def test_the_cache_keeps_field_managers_only_where_a_manifest_was_applied() -> None:
+async def test_the_cache_keeps_field_managers_only_where_a_manifest_was_applied():
     harness = await running(1)
     patch(harness, VALIDATOR, {"weight": 2})
     assert "managedFields" not in unpack(pack(harness.kube.read(*VALIDATOR)))["metadata"]
@@ -142,7 +140,7 @@ async def test_the_cache_keeps_field_managers_only_where_a_manifest_was_applied(
 
 @pytest.mark.parametrize("is_taken_back", [False, True])
 @pytest.mark.parametrize(("key", "spec"), EDITS)
-async def test_an_edit_is_acknowledged_once_it_is_recorded(key: Any, spec: Object, is_taken_back: bool) -> None:
+async def test_an_edit_is_acknowledged_once_it_is_recorded(key, spec, is_taken_back):
     harness = await running(1)
     if is_taken_back:
         patch(harness, key, spec)
@@ -163,7 +161,7 @@ async def test_an_edit_is_acknowledged_once_it_is_recorded(key: Any, spec: Objec
 
 
 @pytest.mark.quick
-async def test_a_record_that_cannot_be_updated_does_not_undo_a_later_edit() -> None:
+async def test_a_record_that_cannot_be_updated_does_not_undo_a_later_edit():
     harness = await running(1)
     patch(harness, VALIDATOR, {"weight": 2})
     await harness.once()
@@ -174,7 +172,7 @@ async def test_a_record_that_cannot_be_updated_does_not_undo_a_later_edit() -> N
     assert "weight" not in harness.kube.read(*VALIDATOR)["spec"]
 
 
-async def test_a_key_that_a_quota_refuses_is_not_retried_every_second() -> None:
+async def test_a_key_that_a_quota_refuses_is_not_retried_every_second():
     harness = await running(1)
     harness.kube.forbidden = ["create Secret aurora-0-g2"]
     patch(harness, KEY, {"generation": 2})

@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.topology import plan_world
 from agentworld_operator.errors import KubernetesError
@@ -41,7 +40,7 @@ def admitted(port: int, **spec: Any) -> dict[str, list[Any]]:
     }
 
 
-async def test_routes_are_created_repaired_and_deleted_without_restarting_pods() -> None:
+async def test_routes_are_created_repaired_and_deleted_without_restarting_pods():
     harness = await running(1)
     pods = harness.uids()
     await harness.edit(gateway={"ingress": INGRESS, "httpRoute": ROUTE, "networkPolicyPeers": [AGENTS]})
@@ -58,7 +57,7 @@ async def test_routes_are_created_repaired_and_deleted_without_restarting_pods()
     assert harness.kube.names("Ingress") == []
 
 
-async def test_ingresses_of_the_user_are_never_modified_and_do_not_block_pods(text_snapshot: SnapshotAssertion) -> None:
+async def test_ingresses_of_the_user_are_never_modified_and_do_not_block_pods(text_snapshot):
     harness = Harness()
     for name in ("aurora", NAME):
         meta = {"name": name, "namespace": "default", "labels": {"agentworld.dev/world": "aurora"}}
@@ -73,9 +72,7 @@ async def test_ingresses_of_the_user_are_never_modified_and_do_not_block_pods(te
 
 
 @pytest.mark.parametrize("status", [403, 404, 503])
-async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(
-    status: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(status, text_snapshot):
     harness = await running(1)
     harness.fail_lists(KubernetesError(f"status {status}", status=status), "Ingress", "HTTPRoute")
     await harness.settle()
@@ -87,7 +84,7 @@ async def test_unavailable_routes_affect_only_a_world_that_asks_for_one(
     assert harness.outcome.is_waiting
 
 
-async def test_a_rejected_ingress_is_reported_and_retried(text_snapshot: SnapshotAssertion) -> None:
+async def test_a_rejected_ingress_is_reported_and_retried(text_snapshot):
     harness = await running(1)
     harness.kube.forbidden.append(f"apply Ingress {NAME}")
     harness.apply("World", "aurora", gateway={"ingress": INGRESS})
@@ -99,7 +96,7 @@ async def test_a_rejected_ingress_is_reported_and_retried(text_snapshot: Snapsho
     assert (harness.kube.names("Ingress"), degraded(harness)) == ([NAME], HEALTHY)
 
 
-async def test_refusal_by_the_gateway_is_reported_until_the_route_changes(text_snapshot: SnapshotAssertion) -> None:
+async def test_refusal_by_the_gateway_is_reported_until_the_route_changes(text_snapshot):
     harness = await running(1, gateway={"httpRoute": ROUTE})
     refusal = {"type": "Accepted", "status": "False", "reason": "NotAllowedByListeners", "message": "wrong namespace"}
     parent = {"parentRef": {"name": "edge"}, "conditions": [{**refusal, "observedGeneration": 1}]}
@@ -120,26 +117,26 @@ async def test_refusal_by_the_gateway_is_reported_until_the_route_changes(text_s
         (None, {}, {}),
     ],
 )
-def test_ingress_uses_tls_on_each_side_that_has_it(gateway_tls: Any, ingress_tls: Any, expected: Any) -> None:
+def test_ingress_uses_tls_on_each_side_that_has_it(gateway_tls, ingress_tls, expected):
     gateway = {"tls": gateway_tls, "ingress": {**INGRESS, "tls": ingress_tls}}
     ingress = build_routes(world("aurora", gateway=gateway))["Ingress"]
     assert ingress["spec"].get("tls") == (None if expected is None else [{"hosts": [INGRESS["host"]], **expected}])
     assert ingress["metadata"]["annotations"].get(f"{NGINX}/backend-protocol") == ("HTTPS" if gateway_tls else None)
 
 
-def test_annotations_of_the_user_override_the_defaults() -> None:
+def test_annotations_of_the_user_override_the_defaults():
     annotations = {f"{NGINX}/proxy-read-timeout": "60"}
     ingress = build_routes(world("aurora", gateway={"ingress": {**INGRESS, "annotations": annotations}}))["Ingress"]
     assert annotations.items() <= ingress["metadata"]["annotations"].items()
 
 
 @pytest.mark.parametrize(("fields", "timeouts"), [({}, {"request": "0s"}), ({"disableTimeout": False}, None)])
-def test_http_route_turns_off_the_timeout_by_default(fields: dict[str, bool], timeouts: Any) -> None:
+def test_http_route_turns_off_the_timeout_by_default(fields, timeouts):
     route = build_routes(world("aurora", gateway={"httpRoute": {**ROUTE, **fields}}))["HTTPRoute"]
     assert route["spec"]["rules"][0].get("timeouts") == timeouts
 
 
-def test_client_services_announce_tls_and_omit_the_internal_port() -> None:
+def test_client_services_announce_tls_and_omit_the_internal_port():
     observers = {"replicas": 1, "service": {"type": "LoadBalancer"}}
     topology = plan_world(world("aurora", gateway={"tls": TLS, "access": {}}, observers=observers), [], [])
     ports = {kind: services.follower_service(topology, kind)["spec"]["ports"] for kind in ("gateway", "observer")}
@@ -149,7 +146,7 @@ def test_client_services_announce_tls_and_omit_the_internal_port() -> None:
     }
 
 
-def test_only_the_operator_and_metric_readers_reach_the_internal_port() -> None:
+def test_only_the_operator_and_metric_readers_reach_the_internal_port():
     sources = admitted(8081)
     assert len(sources) == 3
     for operator, reader in sources.values():
@@ -158,7 +155,7 @@ def test_only_the_operator_and_metric_readers_reach_the_internal_port() -> None:
 
 
 @pytest.mark.parametrize("gateway", [{}, {"access": {"anonymous": "Submit"}}])
-def test_default_policies_admit_only_clients_of_the_worlds_namespace(gateway: dict[str, Any]) -> None:
+def test_default_policies_admit_only_clients_of_the_worlds_namespace(gateway):
     sources = admitted(8080, gateway=gateway)
     assert sources["gateway"] == sources["observer"] == [*sources["validators"], {"podSelector": {}}]
 
@@ -173,14 +170,14 @@ def test_default_policies_admit_only_clients_of_the_worlds_namespace(gateway: di
         ("observers", {"service": {"type": "NodePort"}}),
     ],
 )
-def test_only_exposed_pods_admit_every_source_unless_they_name_clients(section: str, fields: dict[str, Any]) -> None:
+def test_only_exposed_pods_admit_every_source_unless_they_name_clients(section, fields):
     kind = section.removesuffix("s")
     assert [name for name, sources in admitted(8080, **{section: fields}).items() if None in sources] == [kind]
     sources = admitted(8080, **{section: {**fields, "networkPolicyPeers": [AGENTS]}})
     assert sources[kind] == [*sources["validators"], AGENTS]
 
 
-def test_network_policy_peers_restrict_clients_but_not_the_operator() -> None:
+def test_network_policy_peers_restrict_clients_but_not_the_operator():
     sources = admitted(8080, gateway={"networkPolicyPeers": [AGENTS]}, observers={"networkPolicyPeers": []})
     assert sources["observer"] == sources["validators"]
     assert sources["gateway"] == [*sources["validators"], AGENTS]

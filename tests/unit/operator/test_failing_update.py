@@ -61,7 +61,7 @@ async def with_template(replicas: int, gateways: int) -> Harness:
         ("policy", 4, 0),
     ],
 )
-async def test_lost_pod_returns_as_it_last_ran(mistake: str, replicas: int, gateways: int) -> None:
+async def test_lost_pod_returns_as_it_last_ran(mistake, replicas, gateways):
     harness = await with_template(replicas, gateways)
     names = [f"aurora-{number}" for number in range(replicas)]
     before, canaries = {name: spec_of(harness, name) for name in names}, [f"{name}.canary" for name in names]
@@ -86,7 +86,7 @@ async def test_lost_pod_returns_as_it_last_ran(mistake: str, replicas: int, gate
     assert set(names) <= set(harness.nodes.nodes)
 
 
-async def test_world_that_waits_for_stuck_rollouts_keeps_its_image() -> None:
+async def test_world_that_waits_for_stuck_rollouts_keeps_its_image():
     harness = await running(1, gateway={"replicas": 0})
     harness.image = "node:2"
     harness.restart()
@@ -103,7 +103,7 @@ async def test_world_that_waits_for_stuck_rollouts_keeps_its_image() -> None:
 
 
 @pytest.mark.quick
-async def test_evicted_pod_returns_and_is_not_restarted_when_the_typo_is_undone() -> None:
+async def test_evicted_pod_returns_and_is_not_restarted_when_the_typo_is_undone():
     harness = await with_typo()
     evicted = harness.kube.read("Pod", NAME)["metadata"]["uid"]
     harness.kube.merge("Pod", NAME, {"status": {"phase": "Failed", "reason": "Evicted"}})
@@ -116,7 +116,7 @@ async def test_evicted_pod_returns_and_is_not_restarted_when_the_typo_is_undone(
     assert not annotation(harness.kube.read("Secret", SECRET), FAILING_HASH)
 
 
-async def test_returned_pod_rolls_once_the_image_exists() -> None:
+async def test_returned_pod_rolls_once_the_image_exists():
     harness = await with_typo()
     await lose(harness)
     starts, harness.nodes.bad_images = len(harness.nodes.restarts), []
@@ -125,7 +125,7 @@ async def test_returned_pod_rolls_once_the_image_exists() -> None:
 
 
 @pytest.mark.parametrize("case", ["hibernation", "OnDelete", "dead end", "no record", "damaged record"])
-async def test_new_template_is_used(case: str) -> None:
+async def test_new_template_is_used(case):
     harness = await with_typo()
     if case == "hibernation":
         harness.apply("World", "aurora", hibernated=True)
@@ -143,7 +143,7 @@ async def test_new_template_is_used(case: str) -> None:
     assert image_of(harness) == "node:2"
 
 
-async def test_record_is_not_used_after_another_image_has_run() -> None:
+async def test_record_is_not_used_after_another_image_has_run():
     harness = await running(1, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "3"})

@@ -10,7 +10,7 @@ from agentworld_operator.fence import fence_requests, fenced
 
 
 @pytest.mark.parametrize("method", ["POST", "PATCH", "DELETE"])
-async def test_fence_checks_writes_after_connecting_and_never_checks_reads(method: str) -> None:
+async def test_fence_checks_writes_after_connecting_and_never_checks_reads(method):
     arrived, refuses = [], False
 
     async def answer(request: web.Request) -> web.Response:
@@ -43,7 +43,7 @@ async def test_fence_checks_writes_after_connecting_and_never_checks_reads(metho
     assert arrived == ["GET ", f"{method} in time", f"{method} of no pass"]
 
 
-async def test_fence_refuses_a_websocket_even_while_writes_are_allowed() -> None:
+async def test_fence_refuses_a_websocket_even_while_writes_are_allowed():
     opened = []
 
     async def accept(request: web.Request) -> web.WebSocketResponse:

@@ -45,7 +45,7 @@ def sink_token(harness: Harness) -> bytes:
     return b"".join(map(base64.b64decode, stored.get("data", {}).values()))
 
 
-async def test_a_world_in_which_nothing_changes_costs_only_the_lists_of_its_scope() -> None:
+async def test_a_world_in_which_nothing_changes_costs_only_the_lists_of_its_scope():
     harness = await with_referenced_secret()
     async with operating(harness) as operator:
         await asyncio.sleep(10)
@@ -58,7 +58,7 @@ async def test_a_world_in_which_nothing_changes_costs_only_the_lists_of_its_scop
         assert max(harness.kube.reads.values()) <= 4
 
 
-async def test_a_referenced_secret_is_followed_and_an_unrelated_one_is_not_kept() -> None:
+async def test_a_referenced_secret_is_followed_and_an_unrelated_one_is_not_kept():
     harness = await with_referenced_secret()
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -75,7 +75,7 @@ async def test_a_referenced_secret_is_followed_and_an_unrelated_one_is_not_kept(
         await eventually(lambda: b"three" in sink_token(harness), seconds=1)
 
 
-async def test_changes_during_a_gap_in_the_watches_are_found() -> None:
+async def test_changes_during_a_gap_in_the_watches_are_found():
     harness = await with_referenced_secret()
     watch, gap = harness.kube.watch, asyncio.Event()
 
@@ -98,7 +98,7 @@ async def test_changes_during_a_gap_in_the_watches_are_found() -> None:
 
 
 @pytest.mark.quick
-async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_world_that_wants_it() -> None:
+async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_world_that_wants_it():
     harness = await running(1)
     find, requests = harness.kube.find, []
     harness.fail_lists(KubernetesError("not found", status=404), "HTTPRoute")
@@ -113,7 +113,7 @@ async def test_a_kind_of_route_that_the_cluster_lacks_is_requested_only_by_a_wor
         await eventually(lambda: harness.kube.names("HTTPRoute"), seconds=6)
 
 
-async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_health_causes_one() -> None:
+async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_health_causes_one():
     harness = await running(4)
     harness.nodes.commit()
     await harness.settle()
@@ -136,7 +136,7 @@ async def test_new_blocks_are_published_without_a_reconcile_but_a_change_of_heal
             await eventually(lambda: harness.world["validators"]["ready"] == 3, seconds=21, pause=1)
 
 
-async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -> None:
+async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress():
     harness = await running(4)
     harness.nodes.commit(9)
     await harness.settle()
@@ -146,7 +146,7 @@ async def test_a_change_that_only_the_status_shows_is_not_taken_for_progress() -
         await eventually(lambda: harness.world["phase"] == "QuorumLost", seconds=41, pause=1)
 
 
-async def test_a_world_that_waits_for_a_quota_is_retried_less_and_less_often() -> None:
+async def test_a_world_that_waits_for_a_quota_is_retried_less_and_less_often():
     harness = await running(1)
     harness.kube.forbidden = ["create Pod aurora-0"]
     harness.kube.remove("Pod", "aurora-0")
@@ -159,7 +159,7 @@ async def test_a_world_that_waits_for_a_quota_is_retried_less_and_less_often() -
         await eventually(lambda: "aurora-0" in harness.kube.names("Pod"), seconds=61, pause=1)
 
 
-async def test_a_scope_with_many_resources_is_listed_less_often(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_scope_with_many_resources_is_listed_less_often(monkeypatch):
     harness = Harness()
     monkeypatch.setattr(controller, "reconcile_world", AsyncMock(return_value=Outcome()))
     monkeypatch.setattr(scope, "RESOURCES_PER_INTERVAL", 2)
@@ -178,7 +178,7 @@ def put_observed(harness: Harness, kind: str, name: str, spec: dict[str, Any]) -
     harness.kube.put({**resource, "status": {"observedGeneration": 1, "phase": "Ready"}})
 
 
-async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(order: list[str]) -> None:
+async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(order):
     harness = Harness()
     for number in range(10, 40):
         put_observed(harness, "World", f"w{number}", {})
@@ -194,7 +194,7 @@ async def test_after_a_restart_a_revocation_goes_first_and_an_edit_second(order:
     assert (order[:2], order[5:7]) == (["w35", "w30"], ["w40", "w39"])
 
 
-async def test_worlds_whose_nodes_hang_do_not_delay_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worlds_whose_nodes_hang_do_not_delay_the_others(monkeypatch):
     harness, finished = Harness(), []
 
     async def time_out(_address: str) -> Any:
@@ -221,7 +221,7 @@ async def test_worlds_whose_nodes_hang_do_not_delay_the_others(monkeypatch: pyte
         assert finished == ["w99"], "nodes that are known to hang occupy no worker at all"
 
 
-async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_server() -> None:
+async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_server():
     harness = await running(1, gateway={"ingress": {"host": "world.example.com"}})
     watch, loop, answered = harness.kube.watch, asyncio.get_running_loop(), Counter()
     back_at = loop.time() + 45
@@ -244,7 +244,7 @@ async def test_the_caches_are_current_within_seconds_after_an_outage_of_the_api_
         await eventually(lambda: harness.kube.names("Role") and harness.kube.names("Ingress"), seconds=1)
 
 
-async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_the_others(order: list[str]) -> None:
+async def test_a_revocation_after_the_start_of_a_large_fleet_does_not_wait_for_the_others(order):
     harness = Harness()
     for number in range(10, 30):
         put_observed(harness, "MembershipKey", f"w{number}", {"world": f"w{number}"})

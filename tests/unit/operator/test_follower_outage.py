@@ -1,7 +1,5 @@
 """The operator tells a gateway that is cut off from one that is healthy, although the pods of both are Ready."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -16,7 +14,7 @@ CUT_OFF = dataclasses.replace(HEALTHY, progress=ProgressVerdict(state=NO_QUORUM,
 LIMIT = 100 + MAX_MISSED_BLOCKS
 
 
-def test_only_a_ready_gateway_with_a_quorum_serves_clients() -> None:
+def test_only_a_ready_gateway_with_a_quorum_serves_clients():
     pods = {"a": PodState(name="a", ready=True), "b": PodState(name="b", ready=False)}
     assert serves_clients(pods, {"a": HEALTHY, "b": CUT_OFF})
     assert serves_clients(pods, {})
@@ -33,7 +31,5 @@ def test_only_a_ready_gateway_with_a_quorum_serves_clients() -> None:
         pytest.param(dataclasses.replace(CUT_OFF, roles=("validator",)), LIMIT + 1, 1, False, id="a validator"),
     ],
 )
-def test_the_height_is_recorded_once_for_a_follower_that_is_left_behind(
-    status: NodeStatus, reached: int, recorded: int, is_due: bool
-) -> None:
+def test_the_height_is_recorded_once_for_a_follower_that_is_left_behind(status, reached, recorded, is_due):
     assert is_follower_left_behind([status], reached=reached, recorded=recorded) is is_due

@@ -1,7 +1,5 @@
 """A node that cannot write to its volume is reported as such, and not as one that is catching up."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -14,9 +12,7 @@ CAUSE = "the cause; the remedy"
 
 
 @pytest.mark.parametrize(("state", "reason", "count"), [("full", "StorageFull", 4), ("locked", "StorageLocked", 1)])
-async def test_storage_problem_is_named_until_it_ends(
-    state: str, reason: str, count: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_storage_problem_is_named_until_it_ends(state, reason, count, monkeypatch):
     harness = await running(4)
     healthy_status, names = harness.nodes._status, [f"aurora-{number}" for number in range(count)]
 

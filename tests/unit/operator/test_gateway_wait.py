@@ -1,12 +1,10 @@
 """A WorldModule or an AgentKey is ready only once the gateways have the change."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_control.health_checks import STALLED_MS
 from agentworld_operator.agent_keys.reconcile import KeysOutcome
-from tests.unit.control.test_module_deployment import World, world
+from tests.unit.control.test_module_deployment import world
 from tests.unit.node.material import signer
 from tests.unit.operator import test_agent_keys as keys
 from tests.unit.operator.harness import Harness, running
@@ -28,7 +26,7 @@ async def add_gateways(cluster: Cluster) -> list[str]:
     return gateways_of(cluster.harness)
 
 
-async def test_a_module_waits_for_a_late_gateway_until_its_deadline_and_then_stays_ready(cluster: Cluster) -> None:
+async def test_a_module_waits_for_a_late_gateway_until_its_deadline_and_then_stays_ready(cluster):
     harness, (first, late) = cluster.harness, await add_gateways(cluster)
     harness.nodes.claimed_heights[late] = ACTIVATION_HEIGHT - 1
     await cluster.settle()
@@ -53,9 +51,7 @@ async def test_a_module_waits_for_a_late_gateway_until_its_deadline_and_then_sta
 
 
 @pytest.mark.parametrize(("unready", "state"), [(1, "Ready Active"), (2, "Reconciling Deploying")])
-async def test_a_module_needs_one_ready_gateway_and_ignores_the_others(
-    cluster: Cluster, unready: int, state: str
-) -> None:
+async def test_a_module_needs_one_ready_gateway_and_ignores_the_others(cluster, unready, state):
     nodes, names = cluster.harness.nodes, await add_gateways(cluster)
     nodes.slow_sync = names[:unready]
     nodes.claimed_heights = dict.fromkeys(nodes.slow_sync, 0)
@@ -66,13 +62,13 @@ async def test_a_module_needs_one_ready_gateway_and_ignores_the_others(
     assert cluster.state() == state
 
 
-async def test_a_ready_gateway_that_does_not_answer_is_late(cluster: Cluster) -> None:
+async def test_a_ready_gateway_that_does_not_answer_is_late(cluster):
     cluster.harness.nodes.unreachable = (await add_gateways(cluster))[:1]
     await cluster.settle()
     assert cluster.state() == "Reconciling Deploying"
 
 
-async def test_a_key_a_ban_and_its_lifting_wait_for_the_gateway(ledger: World) -> None:
+async def test_a_key_a_ban_and_its_lifting_wait_for_the_gateway(ledger):
     harness = await running(1)
     await harness.once()
     await ledger.person("ada")
@@ -91,7 +87,7 @@ async def test_a_key_a_ban_and_its_lifting_wait_for_the_gateway(ledger: World) -
     assert keys.events(harness).count(("Warning", "KeyReused")) == 1
 
 
-async def test_a_world_reconciles_until_its_gateway_has_executed_a_protocol_upgrade() -> None:
+async def test_a_world_reconciles_until_its_gateway_has_executed_a_protocol_upgrade():
     harness = await running(1)
     (gateway,), read_status = gateways_of(harness), harness.nodes.status
 

@@ -1,7 +1,5 @@
 """Generated certificates: their names, their renewal over the years, their undoing, and their use by default."""
 
-from __future__ import annotations
-
 import contextlib
 import datetime
 import ipaddress
@@ -67,7 +65,7 @@ class Client:
             assert describe_certificate(chain).problem(harness.now_ms) is None, "a node would raise an alert"
 
 
-async def test_pod_needs_one_secret_and_only_the_operator_has_the_key_of_the_ca() -> None:
+async def test_pod_needs_one_secret_and_only_the_operator_has_the_key_of_the_ca():
     harness = await running(1, gateway=GENERATED)
     assert [condition(harness), condition(harness, "CertificateValid"), condition(harness, "Ready")] == [APPLIED] * 3
     assert harness.world["access"]["certificate"]["caConfigMapName"] == BUNDLE[1]
@@ -81,7 +79,7 @@ async def test_pod_needs_one_secret_and_only_the_operator_has_the_key_of_the_ca(
         assert kind not in ("Pod", "Deployment", "Role") or KEY[1] not in content
 
 
-async def test_certificate_follows_the_names_without_a_restart() -> None:
+async def test_certificate_follows_the_names_without_a_restart():
     harness = await running(1, gateway=GENERATED)
     bundle, restarts = published(harness), [*harness.nodes.restarts]
     exposure = {"hosts": ["a.example", "10.1.2.3"], "ingress": {"host": "b.example"}, "service": {"type": "NodePort"}}
@@ -102,7 +100,7 @@ async def test_certificate_follows_the_names_without_a_restart() -> None:
 
 
 @pytest.mark.parametrize("is_killed", [False, True])
-async def test_client_never_fails_in_twenty_years(is_killed: bool) -> None:
+async def test_client_never_fails_in_twenty_years(is_killed):
     harness = await running(1, gateway=GENERATED)
     client, issuers, restarts = Client(harness), set(), [*harness.nodes.restarts]
     for _ in range(73):
@@ -120,7 +118,7 @@ async def test_client_never_fails_in_twenty_years(is_killed: bool) -> None:
 
 
 @pytest.mark.parametrize("loss", ["key", "damaged key", "bundle", "key and bundle", "policy"])
-async def test_client_survives_a_lost_or_damaged_object(loss: str) -> None:
+async def test_client_survives_a_lost_or_damaged_object(loss):
     harness = await running(1, gateway=GENERATED)
     client, first = Client(harness), published(harness)
     if loss == "damaged key":
@@ -135,7 +133,7 @@ async def test_client_survives_a_lost_or_damaged_object(loss: str) -> None:
 
 
 @pytest.mark.parametrize("refused", [KEY, BUNDLE, TOKEN], ids=lambda place: place[1])
-async def test_refused_write_is_reported_and_postpones_the_new_ca(refused: tuple[str, str]) -> None:
+async def test_refused_write_is_reported_and_postpones_the_new_ca(refused):
     harness = await running(1, gateway=GENERATED)
     client, first = Client(harness), published(harness)
     harness.kube.forbidden = ["patch {} {}".format(*refused)]
@@ -150,7 +148,7 @@ async def test_refused_write_is_reported_and_postpones_the_new_ca(refused: tuple
     assert first not in published(harness)
 
 
-async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported() -> None:
+async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported():
     harness = await running(1)
     write_secret(harness, KEY[1], {"mine": "yes"})
     await harness.edit(gateway={"tls": {}})
@@ -159,7 +157,7 @@ async def test_users_object_with_the_name_of_the_ca_is_kept_and_reported() -> No
 
 
 @pytest.mark.parametrize("days", [400, 3640, 5000])
-async def test_world_recovers_from_an_outage_past_the_expiry(days: int) -> None:
+async def test_world_recovers_from_an_outage_past_the_expiry(days):
     harness = await running(1, gateway=GENERATED)
     await harness.edit(hibernated=True)
     harness.now_ms += days * DAY_MS
@@ -168,7 +166,7 @@ async def test_world_recovers_from_an_outage_past_the_expiry(days: int) -> None:
     assert condition(harness, "CertificateValid") == APPLIED
 
 
-async def test_switch_to_a_secret_and_back_and_removal_leave_nothing_behind() -> None:
+async def test_switch_to_a_secret_and_back_and_removal_leave_nothing_behind():
     harness = await running(1, gateway=GENERATED)
     first, authority, today = published(harness), Authority(), (harness.now_ms - unix_ms()) / DAY_MS
     await harness.edit(gateway={"tls": {"secretRef": {"name": "tls"}}})
@@ -193,7 +191,7 @@ async def test_switch_to_a_secret_and_back_and_removal_leave_nothing_behind() ->
 
 
 @pytest.mark.parametrize(("section", "kind"), [("gateway", "LoadBalancer"), ("observers", "NodePort")])
-async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section: str, kind: str) -> None:
+async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section, kind):
     harness = await running(1)
     await harness.edit(**{section: {"replicas": 1, "service": {"type": kind}}})
     assert verifies(published(harness), served(harness), now_ms=harness.now_ms)
@@ -203,7 +201,7 @@ async def test_exposed_service_has_tls_unless_its_load_balancer_ends_it(section:
 
 
 @pytest.mark.quick
-async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address() -> None:
+async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address():
     exposure = {"service": {"type": "NodePort", "port": 443}, "ingress": {"host": "a.example"}}
     harness = await running(1, gateway={"access": {"tokens": [TEAM]}, **exposure})
     before = policy_of(harness), harness.kube.names("Secret"), entry(harness, key="gateway")
@@ -213,7 +211,7 @@ async def test_invalid_manifest_keeps_the_default_tls_the_names_and_the_address(
     assert accepting(harness, entry(harness))
 
 
-async def test_paused_world_can_opt_out_before_any_pod_changes() -> None:
+async def test_paused_world_can_opt_out_before_any_pod_changes():
     harness = await running(1)
     restarts = [*harness.nodes.restarts]
     await harness.edit(paused=True, gateway={"service": {"type": "NodePort"}})

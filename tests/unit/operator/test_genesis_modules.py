@@ -6,7 +6,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_core.codec import encode
@@ -59,7 +58,7 @@ async def running_with_module() -> Harness:
 
 
 @pytest.mark.quick
-async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> None:
+async def test_genesis_embeds_the_modules_and_outlives_their_config_map():
     harness = await running_with_module()
     assert harness.world["phase"] == "Ready"
     assert harness.nodes.document is not None
@@ -81,9 +80,7 @@ async def test_genesis_embeds_the_modules_and_outlives_their_config_map() -> Non
     assert harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"] == genesis
 
 
-async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_operator_restart(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_operator_restart(text_snapshot):
     harness = world_with_module({"blob": content_id(CODE)})
     put(harness, config_map("unlabelled"))
     await harness.once()
@@ -104,9 +101,7 @@ async def test_blob_is_looked_up_only_in_labeled_config_maps_also_after_an_opera
         pytest.param({**config_map(), "data": {}}, "manifest.json", id="no_manifest"),
     ],
 )
-async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
-    bad: dict[str, Any] | None, token: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_invalid_module_config_map_is_reported_and_used_once_fixed(bad, token, text_snapshot):
     harness = world_with_module()
     if bad is not None:
         put(harness, bad)
@@ -129,7 +124,7 @@ async def test_invalid_module_config_map_is_reported_and_used_once_fixed(
     assert (harness.world["phase"], harness.condition("World", "aurora", "Initialized")[0]) == ("Starting", "True")
 
 
-async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: SnapshotAssertion) -> None:
+async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot):
     def past(data: bytes) -> dict[str, Any]:
         return {**config_map("past"), "data": {}, "binaryData": {"past.state": base64.b64encode(data).decode()}}
 
@@ -161,9 +156,7 @@ async def test_world_is_forked_from_the_state_in_a_config_map(text_snapshot: Sna
         ({"image": {"tag": "newer"}, "genesis": {"randomSeed": "7"}}, MAX_PROTOCOL_VERSION, 0),
     ],
 )
-async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(
-    spec: dict[str, Any], version: int, limit: int
-) -> None:
+async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(spec, version, limit):
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1}, **spec)
     await harness.once()
@@ -172,7 +165,7 @@ async def test_the_protocol_version_of_a_new_world_does_not_depend_on_its_image(
     assert (parameters.rules, parameters.max_state_bytes) == (version, limit)
 
 
-async def test_an_edited_state_limit_points_to_the_field_for_running_worlds(text_snapshot: SnapshotAssertion) -> None:
+async def test_an_edited_state_limit_points_to_the_field_for_running_worlds(text_snapshot):
     harness = Harness()
     for limit in (2**30, 2**31):
         await harness.edit(validators={"replicas": 1}, genesis={"maxStateBytes": limit})

@@ -1,7 +1,5 @@
 """Whatever admits a World's nodes admits its helper pods, and containers that a webhook injects decide nothing."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -56,7 +54,7 @@ def exited(name: str, code: int) -> Object:
 
 @pytest.mark.parametrize("gateway", [{}, {"replicas": 0}])
 @pytest.mark.parametrize("kind", HELPERS)
-def test_helper_has_everything_that_a_policy_may_require_of_a_node(kind: str, gateway: dict[str, int]) -> None:
+def test_helper_has_everything_that_a_policy_may_require_of_a_node(kind, gateway):
     pod = helper(kind, TEMPLATE, **gateway)
     meta, spec = pod["metadata"], pod["spec"]
     (container,) = spec["containers"]
@@ -69,7 +67,7 @@ def test_helper_has_everything_that_a_policy_may_require_of_a_node(kind: str, ga
 
 
 @pytest.mark.parametrize("kind", HELPERS)
-def test_helper_is_never_taken_for_a_node(kind: str) -> None:
+def test_helper_is_never_taken_for_a_node(kind):
     pod, plan = helper(kind, TEMPLATE), plan_world(world(observers={"replicas": 1}), [], [])
     selectors = [policy["spec"]["podSelector"]["matchLabels"] for policy in services.network_policies(plan, "system")]
     selectors += [services.peers_service(plan)["spec"]["selector"], {"agentworld.dev/validator": "aurora-0"}]
@@ -78,7 +76,7 @@ def test_helper_is_never_taken_for_a_node(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", HELPERS)
-def test_helper_is_not_repelled_by_the_nodes_whose_labels_it_has(kind: str) -> None:
+def test_helper_is_not_repelled_by_the_nodes_whose_labels_it_has(kind):
     by_value = {"topologyKey": "zone", "labelSelector": {"matchLabels": {"app": "town"}}}
     by_key = {"topologyKey": "zone", "labelSelector": {"matchExpressions": [{"key": "voter", "operator": "Exists"}]}}
     spread = {"topologyKey": "zone", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule"}
@@ -94,7 +92,7 @@ def test_helper_is_not_repelled_by_the_nodes_whose_labels_it_has(kind: str) -> N
     assert helper(kind, template)["metadata"]["labels"]["app.kubernetes.io/instance"] == "helper"
 
 
-async def test_a_build_does_not_take_over_a_foreign_service_account(cluster: Cluster) -> None:  # noqa: F811
+async def test_a_build_does_not_take_over_a_foreign_service_account(cluster):  # noqa: F811
     cluster.harness.put("ServiceAccount", "aurora.build")
     await cluster.once()
     assert "ownerReferences" not in cluster.kube.read("ServiceAccount", "aurora.build")["metadata"]
@@ -102,7 +100,7 @@ async def test_a_build_does_not_take_over_a_foreign_service_account(cluster: Clu
 
 
 @pytest.mark.parametrize("kind", HELPERS)
-def test_corrected_label_replaces_a_helper(kind: str) -> None:
+def test_corrected_label_replaces_a_helper(kind):
     pods = [helper(kind, {"podLabels": {"team": team}})["metadata"] for team in ("a", "b")]
     assert len({(meta["name"], meta["annotations"].get(TEMPLATE_HASH)) for meta in pods}) == 2
 
@@ -110,7 +108,7 @@ def test_corrected_label_replaces_a_helper(kind: str) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("phase", ["Pending", "Running", "Failed"])
 @pytest.mark.parametrize(("code", "state"), [(0, "Ready Active"), (2, "Reconciling BuildFailed")])
-async def test_build_is_judged_by_its_own_container(cluster: Cluster, phase: str, code: int, state: str) -> None:  # noqa: F811
+async def test_build_is_judged_by_its_own_container(cluster, phase, code, state):  # noqa: F811
     cluster.pod_status = {"phase": phase, "containerStatuses": [{"name": "proxy", **CRASHING}, exited("build", code)]}
     await cluster.settle()
     assert (cluster.state(), "too old" in cluster.message, cluster.objects("Pod")) == (state, bool(code), [])
@@ -118,14 +116,14 @@ async def test_build_is_judged_by_its_own_container(cluster: Cluster, phase: str
 
 @pytest.mark.parametrize("sidecar", [RUNNING, CRASHING, exited("proxy", 1)])
 @pytest.mark.parametrize("code", [0, 1])
-def test_canary_is_judged_by_its_own_container(sidecar: Object, code: int) -> None:
+def test_canary_is_judged_by_its_own_container(sidecar, code):
     pod = helper("canary", {})
     pod["status"] = {"phase": "Running", "containerStatuses": [{**sidecar, "name": "proxy"}, exited("node", code)]}
     assert (canary.has_passed(pod), "exit code 1" in canary.describe_failure(pod)) == (code == 0, code == 1)
     assert canary.is_expired(pod, now_ms=canary.RESULT_TTL_MS)
 
 
-def test_injected_init_container_that_blocks_a_pod_is_named_instead_of_the_node_image() -> None:
+def test_injected_init_container_that_blocks_a_pod_is_named_instead_of_the_node_image():
     pod = helper("canary", {})
     waiting = {"name": "node", "state": {"waiting": {"reason": "PodInitializing"}}}
     for blocker in (CRASHING, {"state": {"waiting": {"reason": "ErrImagePull"}}}, exited("", 1)):
@@ -135,7 +133,7 @@ def test_injected_init_container_that_blocks_a_pod_is_named_instead_of_the_node_
         assert "container vault" in canary.describe_failure(pod)
 
 
-def test_node_is_judged_by_its_own_container_port_and_volume() -> None:
+def test_node_is_judged_by_its_own_container_port_and_volume():
     plan = plan_world(world(), [], [])
     pod = validator_pod(plan, plan.members[0], IMAGE, claim="own")
     pod["spec"]["containers"].insert(0, {"name": "proxy", "ports": [{"name": "p2p", "containerPort": 1}]})
@@ -151,7 +149,7 @@ def test_node_is_judged_by_its_own_container_port_and_volume() -> None:
     assert (peer_port(pod), claim_of(pod)) == (4001, "own")
 
 
-async def test_crashing_sidecars_do_not_make_an_update_delete_all_validators_at_once() -> None:
+async def test_crashing_sidecars_do_not_make_an_update_delete_all_validators_at_once():
     harness = await running(4)
     names = [f"aurora-{number}" for number in range(4)]
     for name in names:

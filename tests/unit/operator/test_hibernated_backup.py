@@ -8,7 +8,6 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.owners import CLAIM, OBJECTION, OWNER, Record
@@ -40,7 +39,7 @@ async def stopped(buckets: Buckets, *, saved: int, problem: str = "") -> Harness
     return harness
 
 
-async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypatch):
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == harness.world["head"]["height"] == 9
     assert harness.world["storage"]["bucketComplete"]
@@ -51,9 +50,7 @@ async def test_blocks_uploaded_during_shutdown_are_found_in_the_bucket(monkeypat
     ("kind", "height", "problem"),
     [(OWNER, 8, "taken over"), (OBJECTION, 0, "original world is alive"), (CLAIM, 5, "not backed up")],
 )
-async def test_blocks_of_another_instance_do_not_count(
-    monkeypatch: pytest.MonkeyPatch, kind: str, height: int, problem: str
-) -> None:
+async def test_blocks_of_another_instance_do_not_count(monkeypatch, kind, height, problem):
     buckets = Buckets(monkeypatch)
     harness = await stopped(buckets, saved=12)
     recreate(harness, "ConfigMap", "PersistentVolumeClaim")
@@ -66,7 +63,7 @@ async def test_blocks_of_another_instance_do_not_count(
     assert problem in harness.message("World", "aurora", "Degraded")
 
 
-async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch):
     buckets = Buckets(monkeypatch)
     with monkeypatch.context() as patch:
         patch.setattr(ObjectStore, "sizes", Mock(side_effect=NotAvailable("access denied")))
@@ -79,24 +76,20 @@ async def test_refusal_stays_until_the_operator_finds_all_blocks(monkeypatch: py
     assert "knownProblems" not in harness.world
 
 
-async def test_hibernation_does_not_hide_damage(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_hibernation_does_not_hide_damage(monkeypatch):
     problem = "the backup is damaged: a segment is truncated"
     storage = (await stopped(Buckets(monkeypatch), saved=9, problem=problem)).world["storage"]
     assert (storage["bucketComplete"], storage["bucketProblem"]) == (False, problem)
 
 
-async def test_blocks_missing_from_the_bucket_are_reported(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_blocks_missing_from_the_bucket_are_reported(monkeypatch, text_snapshot):
     harness = await stopped(Buckets(monkeypatch), saved=8)
     assert harness.world["storage"]["bucketHeight"] == 8
     assert harness.condition("World", "aurora", "Degraded") == ("True", "NotBackedUp")
     assert mentioning(harness.message("World", "aurora", "Degraded"), "8", "storage.bucketHeight") == text_snapshot
 
 
-async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_bucket_that_the_operator_cannot_reach_does_not_degrade_the_world(monkeypatch):
     monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=NotAvailable("cannot be reached")))
     harness = await stopped(Buckets(monkeypatch), saved=9)
     assert harness.world["storage"]["bucketHeight"] == 7

@@ -44,7 +44,7 @@ async def adopt(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("event", ["status", "lost files", "restored files", "hibernation", "orphaned", "deleted"])
-async def test_world_keeps_its_instance(event: str) -> None:
+async def test_world_keeps_its_instance(event):
     harness = await running(1)
     before = settings(harness).instance
     assert (len(before.id), before.is_restored) == (32, False)
@@ -73,7 +73,7 @@ async def test_world_keeps_its_instance(event: str) -> None:
 @pytest.mark.quick
 @pytest.mark.parametrize("with_status", [False, True])
 @pytest.mark.parametrize("has_records", [False, True])
-async def test_copy_with_the_same_names_is_a_restored_instance(with_status: bool, has_records: bool) -> None:
+async def test_copy_with_the_same_names_is_a_restored_instance(with_status, has_records):
     harness = await running(1)
     original = settings(harness).instance
     if not has_records:
@@ -89,7 +89,7 @@ async def test_copy_with_the_same_names_is_a_restored_instance(with_status: bool
 
 
 @pytest.mark.parametrize("was_deleted", [False, True])
-async def test_world_of_an_earlier_release_is_not_restored(was_deleted: bool) -> None:
+async def test_world_of_an_earlier_release_is_not_restored(was_deleted):
     harness = await running(1)
     remove_records(harness)
     if was_deleted:
@@ -100,7 +100,7 @@ async def test_world_of_an_earlier_release_is_not_restored(was_deleted: bool) ->
 
 
 @pytest.mark.parametrize("is_original_running", [True, False])
-async def test_copy_leaves_the_host_name_to_a_running_original(is_original_running: bool) -> None:
+async def test_copy_leaves_the_host_name_to_a_running_original(is_original_running):
     route = {"parentRefs": [{"name": "edge"}], "hostnames": ["b.example"]}
     original = await running(1, gateway={"ingress": {"host": "a.example"}, "httpRoute": route})
     harness = original.copy()
@@ -118,7 +118,7 @@ async def test_copy_leaves_the_host_name_to_a_running_original(is_original_runni
     assert harness.kube.names("Ingress") == ["aurora-gateway"]
 
 
-async def test_pod_can_restart_with_the_token_of_a_deleted_account() -> None:
+async def test_pod_can_restart_with_the_token_of_a_deleted_account():
     harness = await running(1)
     before = accounts(harness)
     harness.kube.remove("ServiceAccount", "aurora-0")

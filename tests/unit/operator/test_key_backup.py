@@ -1,13 +1,10 @@
 """Tests of the encrypted key backup that the operator gives the nodes to upload, and of the backup status."""
 
-from __future__ import annotations
-
 import base64
 import json
 
 import pyrage
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.key_backup import KeyBackup, unseal
 from agentworld_core.signing import Ed25519Signer
@@ -29,7 +26,7 @@ def decrypted_backup(harness: Harness) -> KeyBackup:
     return unseal(base64.b64decode(sealed(harness)["data"]), str(PERSON))
 
 
-async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
+async def test_keys_are_backed_up_initially_and_after_each_change():
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     kept, before = decrypted_backup(harness), sealed(harness)
     assert kept.keys.keys() == {"aurora-0", "aurora-1", "aurora-governance"}
@@ -45,7 +42,7 @@ async def test_keys_are_backed_up_initially_and_after_each_change() -> None:
     assert sealed(harness) == {}
 
 
-async def test_user_provided_identity_is_backed_up() -> None:
+async def test_user_provided_identity_is_backed_up():
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     mine = Ed25519Signer(b"i" * 32)
     harness.kube.put(secret("mine", identity_pem=mine.pem()))
@@ -54,7 +51,7 @@ async def test_user_provided_identity_is_backed_up() -> None:
     assert decrypted_backup(harness).identities["own"].seed == mine.seed
 
 
-async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> None:
+async def test_bucket_height_is_reported_promptly_but_not_for_every_block():
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     assert "bucketTime" not in harness.world["storage"]
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
@@ -77,9 +74,7 @@ async def test_bucket_height_is_reported_promptly_but_not_for_every_block() -> N
     assert harness.world["storage"]["bucketHeight"] == last, "it stays known"
 
 
-async def test_backup_without_keys_is_incomplete_and_degrades_the_world(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_backup_without_keys_is_incomplete_and_degrades_the_world(text_snapshot):
     harness = await running(1, storage={"objectStore": {"bucket": "worlds"}}, backup={"recipients": [RECIPIENT]})
     harness.nodes.bucket_ms = START_MS
     await harness.settle()
@@ -93,14 +88,14 @@ async def test_backup_without_keys_is_incomplete_and_degrades_the_world(
 
 
 @pytest.mark.parametrize("text", ["{", json.dumps({"logging": {"level": "of a later release"}})])
-async def test_unreadable_node_settings_are_rewritten(text: str) -> None:
+async def test_unreadable_node_settings_are_rewritten(text):
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("ConfigMap", "aurora-config", {"data": {"settings.json": text}})
     await harness.settle()
     assert decrypted_backup(harness).identities.keys() == {"aurora-0", "aurora-1"}
 
 
-async def test_damaged_identity_is_reported_and_the_rest_is_backed_up() -> None:
+async def test_damaged_identity_is_reported_and_the_rest_is_backed_up():
     harness = await running(2, backup={"recipients": [RECIPIENT]})
     harness.kube.merge("Secret", "aurora-1-identity", {"data": {"identity.pem": "YWJj"}})
     await harness.settle()

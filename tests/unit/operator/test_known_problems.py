@@ -1,7 +1,5 @@
 """Known problems of a World and its Validators. tests/simulation/control has those that both control planes share."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_cli.kubectl.status import build_world_state
@@ -18,7 +16,7 @@ def degraded(harness: Harness) -> str:
 
 
 @pytest.mark.slow
-async def test_equivocation_stays_until_the_key_is_no_longer_trusted() -> None:
+async def test_equivocation_stays_until_the_key_is_no_longer_trusted():
     harness = await running(4)
     proof = voted_twice(harness, "aurora-2")
     harness.nodes.proofs = [proof]
@@ -33,7 +31,7 @@ async def test_equivocation_stays_until_the_key_is_no_longer_trusted() -> None:
 
 
 @pytest.mark.slow
-async def test_current_fault_comes_before_a_last_known_state_and_causes_no_further_write() -> None:
+async def test_current_fault_comes_before_a_last_known_state_and_causes_no_further_write():
     harness = await running(2, backup=BACKUP, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.bucket_problem = "access denied"
@@ -50,7 +48,7 @@ async def test_current_fault_comes_before_a_last_known_state_and_causes_no_furth
     assert "NotBackedUp" not in degraded(harness)
 
 
-async def test_plugin_does_not_vouch_for_a_bucket_without_keys(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_plugin_does_not_vouch_for_a_bucket_without_keys(capsys):
     harness = await running(1, storage={"objectStore": NEW})
     put_secret(harness, "s3", SECRETS["s3"])
     harness.nodes.bucket_ms, harness.nodes.bucket_height = START_MS, 1

@@ -121,7 +121,7 @@ async def seconds_until_it_leads(operator: Any, clock: Clock) -> float:
     return clock.now - began
 
 
-async def test_a_quiet_namespace_costs_no_requests() -> None:
+async def test_a_quiet_namespace_costs_no_requests():
     kube, clock, one = operators("aw-1-a")
     assert await one.turn()
     kube.writes.clear()
@@ -134,7 +134,7 @@ async def test_a_quiet_namespace_costs_no_requests() -> None:
     assert (await one.prepare_write(), one.may_write, kube.writes[15:]) == (True, True, [f"patch Lease {LEASE}"])
 
 
-async def test_an_idle_installation_keeps_its_namespace_and_the_other_one_reports_it() -> None:
+async def test_an_idle_installation_keeps_its_namespace_and_the_other_one_reports_it():
     _, clock, one, other = operators("one-1-a", "two-1-a")
     assert await one.turn()
     for _ in range(60):
@@ -149,7 +149,7 @@ async def test_an_idle_installation_keeps_its_namespace_and_the_other_one_report
 
 
 @pytest.mark.parametrize(("is_clean", "seconds"), [(True, 0), (False, 20)])
-async def test_the_standby_takes_over_all_namespaces_as_soon_as_it_is_elected(is_clean: bool, seconds: int) -> None:
+async def test_the_standby_takes_over_all_namespaces_as_soon_as_it_is_elected(is_clean, seconds):
     _, clock, one, standby = operators("aw-1-a", "aw-2-b")
     await one.turn()
     first = one.leadership.term(NAMESPACE)
@@ -162,7 +162,7 @@ async def test_the_standby_takes_over_all_namespaces_as_soon_as_it_is_elected(is
         standby.leadership.check_claimed(NAMESPACE, first)
 
 
-async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help() -> None:
+async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help():
     _, clock, old, new, restored = operators("aw-unelected-a", "aw-2-b", "aw-unelected-c")
     for _ in range(10):
         assert (await old.turn(), await new.turn()) == (True, False)
@@ -174,7 +174,7 @@ async def test_an_upgrade_from_the_last_release_and_a_rollback_need_no_help() ->
     assert not await new.prepare_write(), "although its watch has not told it"
 
 
-async def test_replicas_without_permission_for_their_election_keep_the_lease_of_the_namespace_renewed() -> None:
+async def test_replicas_without_permission_for_their_election_keep_the_lease_of_the_namespace_renewed():
     kube, clock, one, standby = operators("aw-1-a", "aw-1-b")
     kube.forbidden = [f"create Lease {one.leadership.election.lease.name}"]
     for _ in range(LASTING_REJECTIONS - 1):
@@ -188,7 +188,7 @@ async def test_replicas_without_permission_for_their_election_keep_the_lease_of_
 
 
 @pytest.mark.parametrize("seed", few_of(range(20)))
-async def test_no_two_operators_may_write_at_once_whichever_are_frozen_or_miss_events(seed: int) -> None:
+async def test_no_two_operators_may_write_at_once_whichever_are_frozen_or_miss_events(seed):
     _, clock, *all_operators = operators("aw-1-a", "aw-1-b", "other-1-a", "aw-unelected-a")
     rng, writers, awake = random.Random(seed), set(), all_operators
     for step in range(1500):
@@ -203,7 +203,7 @@ async def test_no_two_operators_may_write_at_once_whichever_are_frozen_or_miss_e
     assert len(writers) >= 3
 
 
-async def test_lease_of_a_namespace_without_worlds_is_released() -> None:
+async def test_lease_of_a_namespace_without_worlds_is_released():
     kube, _, one, other = operators("one-1-a", "two-1-a")
     await one.turn()
     one.needed = False
@@ -212,7 +212,7 @@ async def test_lease_of_a_namespace_without_worlds_is_released() -> None:
     assert await other.turn()
 
 
-async def test_a_deleted_lease_is_created_again_in_a_new_term() -> None:
+async def test_a_deleted_lease_is_created_again_in_a_new_term():
     kube, clock, one = operators("aw-1-a")
     await one.turn()
     first = one.leadership.term(NAMESPACE)
@@ -222,7 +222,7 @@ async def test_a_deleted_lease_is_created_again_in_a_new_term() -> None:
     assert (await one.turn(), one.may_write, one.leadership.term(NAMESPACE) > first) == (True, True, True)
 
 
-async def test_terminating_namespace_needs_no_lease_for_cleanup(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_terminating_namespace_needs_no_lease_for_cleanup(monkeypatch):
     kube, _, only, other = operators("one-1-a", "two-1-a")
     await only.leadership.election.sync()
 
@@ -279,7 +279,7 @@ async def world_with_pending_changes() -> Harness:
 @pytest.mark.slow
 @pytest.mark.parametrize("begin", [new_world, world_with_pending_changes])
 @pytest.mark.parametrize("expiring", ["election", "namespace"])
-async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwards(begin: Any, expiring: str) -> None:
+async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwards(begin, expiring):
     # Each write reads the election's clock twice. A namespace's Lease that expires before the reconcile is renewed.
     for looks in range(1, 1000, 2) if expiring == "election" else range(3, 1000):
         harness = await begin()
@@ -301,7 +301,7 @@ async def test_leader_frozen_at_any_point_of_a_reconcile_changes_nothing_afterwa
 
 
 @pytest.mark.slow
-async def test_only_one_of_two_controllers_reconciles_and_the_other_takes_over() -> None:
+async def test_only_one_of_two_controllers_reconciles_and_the_other_takes_over():
     harness = await running(1)
     async with contextlib.AsyncExitStack() as first_running:
         first = await first_running.enter_async_context(operating(harness, own_name="aw-1-a"))
@@ -314,7 +314,7 @@ async def test_only_one_of_two_controllers_reconciles_and_the_other_takes_over()
     assert harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"] == "operators/aw-1-b"
 
 
-async def test_a_late_renewal_only_postpones_the_work_that_is_due() -> None:
+async def test_a_late_renewal_only_postpones_the_work_that_is_due():
     harness = await running(1)
     async with operating(harness, relist_seconds=3600) as operator:
         await reconciled(operator)

@@ -1,12 +1,8 @@
 """The scheduling and the status of a World's limits. The governance steps are tested in tests/unit/control."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from typing import Any
-
-import pytest
 
 from agentworld_control.conditions import LIMITS_APPLIED, false, true
 from agentworld_control.limits.status import LimitsStatus, Progress
@@ -15,7 +11,7 @@ from tests.unit.operator.harness import running
 from tests.unit.operator.operating import operating, time_passing
 
 
-async def test_the_world_reports_each_step_and_a_new_operator_continues(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_world_reports_each_step_and_a_new_operator_continues(monkeypatch):
     harness = await running(1, gateway={"replicas": 0}, genesis={"maxStateBytes": 2**20})
     steps: list[LimitsStatus] = []
     result, progress = false(LIMITS_APPLIED, "SignaturesMissing", "sign"), {"fuel-limit": Progress(proposal=3)}

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from tests.unit.operator.fake_nodes import FakeNodes
 from tests.unit.operator.harness import Harness, built_once, mentioning, running
@@ -37,7 +36,7 @@ def lose_all(harness: Harness) -> None:
     harness.nodes.slow_sync = [f"aurora-{number}" for number in range(4)] + ["aurora-gateway-0"]
 
 
-async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapshot: SnapshotAssertion) -> None:
+async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapshot):
     harness = await with_blocks()
     assert recorded_height(harness) > 0
     assert len(harness.nodes.restarts) == 5, "telling the nodes replaces no pod"
@@ -55,7 +54,7 @@ async def test_loss_of_all_volumes_is_reported_with_the_lost_height(text_snapsho
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_start() -> None:
+async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_start():
     harness = await with_blocks()
     await delete(harness)
     lose_all(harness)
@@ -69,7 +68,7 @@ async def test_nodes_of_an_adopted_world_get_the_reached_height_before_they_star
     assert harness.condition("World", "aurora", "Ready") == ("False", "BlocksLost")
 
 
-async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected() -> None:
+async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected():
     harness = await with_blocks()
     harness.kube.forbidden = ["create Pod aurora-2"]
     harness.kube.remove("Pod", "aurora-2")
@@ -82,7 +81,7 @@ async def test_height_is_recorded_only_once_while_a_pod_is_repeatedly_rejected()
 
 
 @pytest.mark.parametrize("noted", ["", "many"])
-async def test_height_claimed_by_a_single_node_is_not_recorded(noted: str) -> None:
+async def test_height_claimed_by_a_single_node_is_not_recorded(noted):
     harness = await running(4)
     harness.kube.merge("ConfigMap", "aurora-genesis", {"metadata": {"annotations": {"agentworld.dev/reached": noted}}})
     harness.nodes.claimed_heights = {"aurora-2": 10**9}
@@ -96,9 +95,7 @@ def restore_older_volume(harness: Harness, height: int) -> None:
     harness.nodes.slow_sync, harness.nodes.height = [], height
 
 
-async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_world_continues_from_older_blocks_only_with_the_continue_at_annotation(text_snapshot):
     harness = await with_blocks()
     lose_all(harness)
     for name in [f"aurora-{number}" for number in range(4)]:
@@ -127,7 +124,7 @@ async def test_world_continues_from_older_blocks_only_with_the_continue_at_annot
     assert "agentworld.dev/continue-at" not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
 
 
-async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() -> None:
+async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block():
     harness = await with_blocks()
     noted = recorded_height(harness)
     for _ in range(5):
@@ -140,7 +137,7 @@ async def test_height_is_recorded_when_a_pod_starts_but_not_for_every_block() ->
     assert recorded_height(harness) == 911
 
 
-async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
+async def test_height_is_not_recorded_for_a_suspended_validator():
     harness = await with_blocks()
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
@@ -153,7 +150,7 @@ async def test_height_is_not_recorded_for_a_suspended_validator() -> None:
     assert recorded_height(harness) == 511
 
 
-async def test_documented_reset_starts_a_new_world_with_a_new_genesis() -> None:
+async def test_documented_reset_starts_a_new_world_with_a_new_genesis():
     """The steps: ``kubectl delete aw aurora``, ``kubectl delete secret,configmap,pvc -l …``, apply the World again."""
     harness = await with_blocks()
     lost = harness.world["genesisHash"]

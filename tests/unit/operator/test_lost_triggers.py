@@ -1,7 +1,5 @@
 """Tests that work which is due is not forgotten when a Lease, a watch or the API server is slow or fails briefly."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import copy
@@ -34,7 +32,7 @@ def delay(harness: Harness, method: str, seconds: float) -> None:
     setattr(harness.kube, method, send_slowly)
 
 
-async def test_all_worlds_of_a_namespace_start_when_the_first_one_has_claimed_it(order: list[str]) -> None:
+async def test_all_worlds_of_a_namespace_start_when_the_first_one_has_claimed_it(order):
     harness = Harness()
     delay(harness, "create", 0.05)
     for name in ("one", "two", "three"):
@@ -43,7 +41,7 @@ async def test_all_worlds_of_a_namespace_start_when_the_first_one_has_claimed_it
         await eventually(lambda: {*order} == {"one", "two", "three"}, seconds=2)
 
 
-async def test_the_polls_continue_after_the_lease_of_the_namespace_was_deleted() -> None:
+async def test_the_polls_continue_after_the_lease_of_the_namespace_was_deleted():
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -52,7 +50,7 @@ async def test_the_polls_continue_after_the_lease_of_the_namespace_was_deleted()
         assert (len(operator.outcomes), operator.poller.polls > 0) == (1, True)
 
 
-async def test_an_edit_during_a_renewal_that_succeeds_late_is_applied(order: list[str]) -> None:
+async def test_an_edit_during_a_renewal_that_succeeds_late_is_applied(order):
     harness = Harness()
     harness.apply("World", "aurora")
     async with operating(harness, relist_seconds=3600) as operator:
@@ -65,7 +63,7 @@ async def test_an_edit_during_a_renewal_that_succeeds_late_is_applied(order: lis
         await eventually(lambda: order, seconds=10)
 
 
-async def test_a_takeover_during_a_late_renewal_is_noticed_afterwards() -> None:
+async def test_a_takeover_during_a_late_renewal_is_noticed_afterwards():
     harness = await running(1)
     async with operating(harness, relist_seconds=3600) as operator:
         await reconciled(operator)
@@ -77,7 +75,7 @@ async def test_a_takeover_during_a_late_renewal_is_noticed_afterwards() -> None:
         assert (operator.leadership.election.term, operator.leadership.held) == (1, 0)
 
 
-async def test_a_deployment_continues_after_a_late_renewal(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_deployment_continues_after_a_late_renewal(monkeypatch):
     harness, steps = await running(1), []
 
     async def deploy(*_: Any, **__: Any) -> float:
@@ -95,7 +93,7 @@ async def test_a_deployment_continues_after_a_late_renewal(monkeypatch: pytest.M
 
 
 @pytest.mark.slow
-async def test_the_modules_learn_that_their_world_no_longer_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_modules_learn_that_their_world_no_longer_fails(monkeypatch):
     harness, seen = await running(1), []
 
     async def fail(*_: Any) -> Outcome:
@@ -114,7 +112,7 @@ async def test_the_modules_learn_that_their_world_no_longer_fails(monkeypatch: p
         await eventually(lambda: seen[-1] == "Ready", seconds=61, pause=1)
 
 
-async def test_a_claimed_namespace_whose_lease_can_no_longer_be_renewed_is_reported() -> None:
+async def test_a_claimed_namespace_whose_lease_can_no_longer_be_renewed_is_reported():
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -127,7 +125,7 @@ async def test_a_claimed_namespace_whose_lease_can_no_longer_be_renewed_is_repor
         await eventually(lambda: not operator.unavailable_namespaces, seconds=5)
 
 
-async def test_one_forbidden_renewal_does_not_end_the_term_of_the_leader() -> None:
+async def test_one_forbidden_renewal_does_not_end_the_term_of_the_leader():
     harness = await running(1)
     async with operating(harness, relist_seconds=3600) as operator:
         await reconciled(operator)
@@ -140,7 +138,7 @@ async def test_one_forbidden_renewal_does_not_end_the_term_of_the_leader() -> No
         assert (operator.leadership.election.term, operator.queue.done) == (1, done)
 
 
-async def test_the_leftovers_of_a_world_are_deleted_although_a_list_has_missed_it_before_its_event() -> None:
+async def test_the_leftovers_of_a_world_are_deleted_although_a_list_has_missed_it_before_its_event():
     harness = await running(1, deletionPolicy="Delete")
     world = copy.deepcopy(harness.kube.read("World", "aurora"))
     metadata = {
@@ -159,7 +157,7 @@ async def test_the_leftovers_of_a_world_are_deleted_although_a_list_has_missed_i
         await eventually(lambda: "left-behind" not in harness.kube.names("Secret"), seconds=5)
 
 
-async def test_after_a_failover_the_edits_that_were_applied_long_ago_do_not_go_first(order: list[str]) -> None:
+async def test_after_a_failover_the_edits_that_were_applied_long_ago_do_not_go_first(order):
     harness = Harness()
     async with contextlib.AsyncExitStack() as leading:
         leader = await leading.enter_async_context(operating(harness))
@@ -176,7 +174,7 @@ async def test_after_a_failover_the_edits_that_were_applied_long_ago_do_not_go_f
     assert order[0] == "w19"
 
 
-async def test_a_watch_that_outlasts_a_forbidden_list_is_not_reported_as_broken() -> None:
+async def test_a_watch_that_outlasts_a_forbidden_list_is_not_reported_as_broken():
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -188,7 +186,7 @@ async def test_a_watch_that_outlasts_a_forbidden_list_is_not_reported_as_broken(
         assert operator.deaf_kinds == set()
 
 
-async def test_the_watches_restart_once_without_a_kind_that_has_become_forbidden() -> None:
+async def test_the_watches_restart_once_without_a_kind_that_has_become_forbidden():
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)

@@ -45,9 +45,7 @@ def generations(harness: Harness) -> list[int]:
     return sorted(int(name.removeprefix("aurora-0-g")) for name in names)
 
 
-async def test_old_secrets_and_statements_are_dropped_but_their_keys_stay_revoked(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_old_secrets_and_statements_are_dropped_but_their_keys_stay_revoked(monkeypatch):
     monkeypatch.setattr(revocation, "MAX_RECENT_OMITTED", 4)
     # As in every new world, only the genesis states the protocol version.
     harness = await create_old_world(30, rules=0)
@@ -77,9 +75,7 @@ async def test_old_secrets_and_statements_are_dropped_but_their_keys_stay_revoke
     assert harness.condition("World", "aurora", "RevocationsConverged")[1] != "RevocationPending"
 
 
-async def test_a_key_can_be_revoked_after_its_secret_is_gone_and_with_a_full_config_map(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_key_can_be_revoked_after_its_secret_is_gone_and_with_a_full_config_map(monkeypatch):
     monkeypatch.setattr(rotation, "KEPT_GENERATIONS", 1)
     monkeypatch.setattr(backend, "MAX_REVOCATION_BYTES", 300)
     harness, name, key_ids = await running(1), "aurora-governance", []
@@ -98,7 +94,7 @@ async def test_a_key_can_be_revoked_after_its_secret_is_gone_and_with_a_full_con
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_a_restore_to_an_earlier_height_finds_the_keys_of_that_time(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_restore_to_an_earlier_height_finds_the_keys_of_that_time(monkeypatch):
     monkeypatch.setattr(restore_point, "FIRST_KEY_BACKUPS", 3)
     buckets, harness = Buckets(monkeypatch), await running(1, backup=BACKUP)
     genesis_hash, backup = buckets.fill("old", harness, ("", 3)), decrypted_backup(harness)

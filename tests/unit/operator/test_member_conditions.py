@@ -1,11 +1,8 @@
 """Tests that MembershipKeys and Validators never show an unknown state as healthy, and that waits have deadlines."""
 
-from __future__ import annotations
-
 import base64
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.keys import generate
 from tests.unit.operator.fake_nodes import secret
@@ -31,7 +28,7 @@ async def wait_five_minutes(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("cause", ["NodesUnreachable", "Hibernated", "Paused"])
-async def test_blocked_rotation_reports_its_cause(cause: str) -> None:
+async def test_blocked_rotation_reports_its_cause(cause):
     harness = await running(1)
     await stop_nodes(harness, cause)
     assert harness.condition(*KEY, "Rotating") == HEALTHY, "no rotation was requested"
@@ -43,7 +40,7 @@ async def test_blocked_rotation_reports_its_cause(cause: str) -> None:
     assert harness.condition(*KEY, "Ready") == ready[cause]
 
 
-async def test_while_no_node_answers_a_validators_health_is_unknown_and_a_due_rotation_is_pending() -> None:
+async def test_while_no_node_answers_a_validators_health_is_unknown_and_a_due_rotation_is_pending():
     harness = await running(1)
     harness.apply(*KEY, rotation={"interval": "1h", "overlap": "1m"})
     await stop_nodes(harness, "NodesUnreachable")
@@ -53,9 +50,7 @@ async def test_while_no_node_answers_a_validators_health_is_unknown_and_a_due_ro
     assert harness.condition(*KEY, "Rotating") == ("True", "NodesUnreachable")
 
 
-async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_operator_restarts(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_operator_restarts(text_snapshot):
     harness = await running(1)
     await stop_nodes(harness, "NodesUnreachable")
     harness.apply(*KEY, generation=2)
@@ -74,7 +69,7 @@ async def test_a_rotation_is_reported_as_stalled_after_five_minutes_even_if_the_
     assert harness.condition(*KEY, "Rotating") == ("Unknown", "NodesUnreachable")
 
 
-async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause(text_snapshot: SnapshotAssertion) -> None:
+async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause(text_snapshot):
     harness = await running(1)
     await stop_nodes(harness, "NodesUnreachable")
     harness.apply(*KEY, revoked=[{"keyId": harness.status(*KEY)["activeKeyId"]}])
@@ -84,7 +79,7 @@ async def test_a_revocation_that_cannot_be_signed_is_reported_with_its_cause(tex
     assert harness.message(*KEY, "Degraded") == text_snapshot
 
 
-async def test_the_members_of_a_world_without_valid_manifests_do_not_stay_healthy() -> None:
+async def test_the_members_of_a_world_without_valid_manifests_do_not_stay_healthy():
     harness = await running(1)
     harness.lose_last_valid()
     harness.apply("World", "aurora", sequencer={"leaseDuration": "1s"})
@@ -94,7 +89,7 @@ async def test_the_members_of_a_world_without_valid_manifests_do_not_stay_health
     assert harness.condition(*VALIDATOR, "Ready") == ("Unknown", "InvalidSpec")
 
 
-async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_next_generation() -> None:
+async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_next_generation():
     harness, first, second = Harness(), generate(), generate()
     harness.kube.put(secret("mine", private_pem=first.pem()))
     harness.apply(*KEY, world="aurora", validator="aurora-0", secretRef={"name": "mine"})
@@ -115,7 +110,7 @@ async def test_a_new_key_in_the_referenced_secret_is_reported_and_used_by_the_ne
     assert harness.status(*KEY)["activeKeyId"] == second.key_id
 
 
-async def test_the_status_lists_a_mistyped_key_id_so_that_it_can_be_removed() -> None:
+async def test_the_status_lists_a_mistyped_key_id_so_that_it_can_be_removed():
     harness = await running(1)
     harness.apply(*KEY, revoked=[{"keyId": "0" * 32}])
     await harness.settle()
@@ -132,9 +127,7 @@ async def test_the_status_lists_a_mistyped_key_id_so_that_it_can_be_removed() ->
 
 
 @pytest.mark.parametrize("state", ["Pending", "Terminating"])
-async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
-    state: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(state, monkeypatch):
     harness = await running(1)
     if state == "Terminating":
         harness.kube.merge("Pod", "aurora-0", {"metadata": {"finalizers": ["example.com/stuck"]}})
@@ -147,7 +140,7 @@ async def test_a_validator_whose_pod_is_stuck_is_degraded_after_five_minutes(
     assert state in harness.message(*VALIDATOR, "Degraded")
 
 
-async def test_a_resource_without_a_valid_spec_does_not_stay_healthy() -> None:
+async def test_a_resource_without_a_valid_spec_does_not_stay_healthy():
     harness = await running(1)
     harness.lose_last_valid()
     revoked = [{"keyId": harness.status(*KEY)["activeKeyId"]}]
@@ -160,7 +153,7 @@ async def test_a_resource_without_a_valid_spec_does_not_stay_healthy() -> None:
 
 
 @pytest.mark.parametrize("cause", ["invalid", "deleted"])
-async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str) -> None:
+async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause):
     harness = await running(1)
     assert harness.status(*VALIDATOR)["phase"] == "Voting"
     if cause == "invalid":
@@ -173,9 +166,7 @@ async def test_a_validator_that_is_not_polled_is_not_shown_as_voting(cause: str)
 
 
 @pytest.mark.parametrize("cause", ["nodes_stopped", "secret_forbidden"])
-async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(
-    cause: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(cause, text_snapshot):
     harness, key = await running(1), ("MembershipKey", "second")
     if cause == "nodes_stopped":
         await stop_nodes(harness, "NodesUnreachable")
@@ -192,7 +183,7 @@ async def test_a_first_key_that_cannot_be_created_is_reported_with_its_cause(
     assert text == text_snapshot
 
 
-async def test_rotation_whose_secret_is_rejected_reports_the_api_error() -> None:
+async def test_rotation_whose_secret_is_rejected_reports_the_api_error():
     harness = await running(1)
     harness.kube.forbidden = ["create Secret aurora-0-g2"]
     harness.apply(*KEY, generation=2)

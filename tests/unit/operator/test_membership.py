@@ -9,7 +9,6 @@ import json
 from collections import Counter
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import MemberRevocations, Reconciliation
 from agentworld_core.codec import encode
@@ -49,9 +48,7 @@ def assert_signed_once_per_epoch(harness: Harness) -> None:
 
 
 @pytest.mark.parametrize("roles", [("storage",), ("executor", "storage")])
-async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(
-    roles: tuple[str, ...], text_snapshot: SnapshotAssertion
-) -> None:
+async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(roles, text_snapshot):
     harness = await running(1)
     harness.nodes.roles["store"] = roles
     harness.apply("Validator", "store", world="aurora", roles=list(roles))
@@ -82,9 +79,7 @@ async def test_storage_node_is_not_a_member_but_counts_as_a_holder_of_blocks(
     assert "store" not in harness.kube.names("Pod")
 
 
-async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_leaving(text_snapshot):
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     await harness.edit(validators={"replicas": 5})
@@ -112,7 +107,7 @@ async def test_new_validator_syncs_before_joining_and_its_volume_is_kept_after_l
     assert len(harness.events("ValidatorLeft")) == 1
 
 
-async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: SnapshotAssertion) -> None:
+async def test_refused_removal_is_reported_with_a_remedy(text_snapshot):
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.edit(validators={"replicas": 3})
@@ -125,9 +120,7 @@ async def test_refused_removal_is_reported_with_a_remedy(text_snapshot: Snapshot
     assert "aurora-3" in harness.kube.names("Pod")
 
 
-async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_scale_down_stops_at_three_validators_until_forced_and_force_applies_once(text_snapshot):
     harness = await running(5)
     await harness.edit(validators={"replicas": 1})
     assert harness.members == ["aurora-0", "aurora-1", "aurora-2"], "fewer could lose nobody on the way"
@@ -140,7 +133,7 @@ async def test_scale_down_stops_at_three_validators_until_forced_and_force_appli
     assert FORCE_REMOVE not in harness.kube.read("World", "aurora")["metadata"]["annotations"]
 
 
-async def test_force_annotation_is_removed_after_a_drained_validator_has_left() -> None:
+async def test_force_annotation_is_removed_after_a_drained_validator_has_left():
     harness = await running(2)
     harness.apply("Validator", "aurora-1", {"annotations": {FORCE_REMOVE: "true"}}, drain=True)
     await harness.settle()
@@ -148,7 +141,7 @@ async def test_force_annotation_is_removed_after_a_drained_validator_has_left() 
     assert FORCE_REMOVE not in harness.kube.read("Validator", "aurora-1")["metadata"]["annotations"]
 
 
-async def test_drained_validator_leaves_and_rejoins() -> None:
+async def test_drained_validator_leaves_and_rejoins():
     harness = await running(4)
     harness.apply("Validator", "aurora-2", drain=True)
     await harness.settle()
@@ -161,7 +154,7 @@ async def test_drained_validator_leaves_and_rejoins() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(text_snapshot: SnapshotAssertion) -> None:
+async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(text_snapshot):
     harness = await running(4)
     harness.apply("Validator", "hand", world="aurora", weight=1)
     await harness.settle()
@@ -183,7 +176,7 @@ async def test_standalone_validator_joins_and_its_pod_runs_until_it_has_left(tex
 
 
 @pytest.mark.parametrize("forced", few_of([False, True]))
-async def test_deleted_validator_keeps_running_until_its_removal_is_safe_or_forced(forced: bool) -> None:
+async def test_deleted_validator_keeps_running_until_its_removal_is_safe_or_forced(forced):
     harness = await running(1)
     for name in ("b", "c", "d"):
         harness.apply("Validator", name, world="aurora")
@@ -206,7 +199,7 @@ async def test_deleted_validator_keeps_running_until_its_removal_is_safe_or_forc
 
 
 @pytest.mark.parametrize("world_is_there", [True, False])
-async def test_finalizer_of_an_older_operator_is_removed(world_is_there: bool) -> None:
+async def test_finalizer_of_an_older_operator_is_removed(world_is_there):
     harness = await running(1)
     harness.apply("Validator", "hand", {"finalizers": ["agentworld.dev/leave"]}, world="aurora")
     if not world_is_there:
@@ -217,7 +210,7 @@ async def test_finalizer_of_an_older_operator_is_removed(world_is_there: bool) -
     assert "hand" not in harness.kube.names("Validator")
 
 
-async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod() -> None:
+async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod():
     harness = await running(4)  # a smaller world would refuse to remove the member anyway
     harness.kube.remove("Validator", "aurora-1")
     await harness.settle()
@@ -229,7 +222,7 @@ async def test_deleted_replica_validator_is_recreated_without_restarting_its_pod
 # Rotation
 
 
-async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key() -> None:
+async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_key():
     harness = await running(2)
     rotate(harness, "aurora-1", 2)
     await harness.settle()
@@ -248,7 +241,7 @@ async def test_rotation_updates_the_status_restarts_no_pod_and_destroys_the_old_
     assert all(harness.nodes.restarts.count(f"aurora-{n}") == 1 for n in range(2))
 
 
-async def test_status_lists_unconfirmed_nodes_and_the_next_rotation_time() -> None:
+async def test_status_lists_unconfirmed_nodes_and_the_next_rotation_time():
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     rotate(harness, "aurora-1", 2)
@@ -278,7 +271,7 @@ async def _rotated_without_a_crash() -> Harness:
 
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 16), 1, 2))
-async def test_rotation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
+async def test_rotation_completes_after_a_crash_at_any_write(before, first):
     writes = len((await _rotated_without_a_crash()).kube.writes)
     assert writes > 20
     # A crash after a write differs from a crash before the next one only in the requests sent to nodes in between, so a
@@ -294,7 +287,7 @@ async def test_rotation_completes_after_a_crash_at_any_write(before: bool, first
 
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of((1, 6, 11), 1, 1))
-async def test_world_creation_completes_after_a_crash_at_any_write(before: bool, first: int) -> None:
+async def test_world_creation_completes_after_a_crash_at_any_write(before, first):
     writes = len((await running(2)).kube.writes)
     for number in range(first, writes + 1, 15):
         harness = Harness()
@@ -304,7 +297,7 @@ async def test_world_creation_completes_after_a_crash_at_any_write(before: bool,
         assert harness.members == ["aurora-0", "aurora-1"]
 
 
-async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported() -> None:
+async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_reported():
     harness = await running(2)
     good = harness.kube.read("Secret", "aurora-1-g1")["data"]
     harness.kube.merge("Secret", "aurora-1-g1", {"data": {"private.pem": "bm90IGEga2V5"}})
@@ -323,7 +316,7 @@ async def test_corrupt_key_secret_is_repaired_and_one_with_a_different_key_is_re
 
 
 @pytest.mark.parametrize("generation", [1, 2])
-async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(generation: int) -> None:
+async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(generation):
     harness = await running(2)
     if generation == 2:
         harness.kube.merge("MembershipKey", "aurora-1", {"spec": {"rotation": {"interval": "48h"}}})
@@ -339,7 +332,7 @@ async def test_lost_validator_key_secret_is_recovered_from_the_key_directory(gen
     assert harness.status("Validator", "aurora-1")["phase"] == "Voting"
 
 
-async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_quorum() -> None:
+async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_quorum():
     harness = await running(4)
     for name in harness.kube.names("Secret"):
         if not name.startswith("aurora-governance"):
@@ -352,7 +345,7 @@ async def test_lost_secrets_of_all_validators_are_replaced_without_losing_the_qu
     assert [harness.member_keys(f"aurora-{n}") for n in range(4)] == [[2]] * 4, "no number has two keys"
 
 
-async def test_world_keeps_running_without_any_secrets_until_they_are_restored() -> None:
+async def test_world_keeps_running_without_any_secrets_until_they_are_restored():
     harness = await running(4)
     saved = [harness.kube.read("Secret", name) for name in harness.kube.names("Secret")]
     for secret_ in saved:
@@ -373,7 +366,7 @@ async def test_world_keeps_running_without_any_secrets_until_they_are_restored()
     assert len(harness.nodes.chain) == 1
 
 
-async def test_lost_identities_are_replaced_one_validator_at_a_time() -> None:
+async def test_lost_identities_are_replaced_one_validator_at_a_time():
     harness = await running(4)
     before = [member.peer_id for member in harness.nodes.chain[-1].members]
     for number in range(4):
@@ -394,7 +387,7 @@ async def test_lost_identities_are_replaced_one_validator_at_a_time() -> None:
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-async def test_pod_with_an_unknown_identity_is_ignored_and_restarted() -> None:
+async def test_pod_with_an_unknown_identity_is_ignored_and_restarted():
     harness = await running(4)
     await harness.once()
     (stranger,) = [node for node in harness.nodes.nodes.values() if node.node_id == "aurora-1"]
@@ -408,9 +401,7 @@ async def test_pod_with_an_unknown_identity_is_ignored_and_restarted() -> None:
     assert len(harness.nodes.chain) == 1
 
 
-async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_private_key(text_snapshot):
     harness = await running(2)
     lost = harness.kube.read("Secret", "aurora-1-identity")["data"]
     harness.kube.remove("Secret", "aurora-1-identity")
@@ -428,7 +419,7 @@ async def test_irreplaceable_lost_identity_is_reported_and_restored_from_its_pri
 
 
 @pytest.mark.parametrize("also", ["nothing", "what was signed", "and every status"])
-async def test_lost_governance_secret_is_reported_and_never_regenerated(also: str) -> None:
+async def test_lost_governance_secret_is_reported_and_never_regenerated(also):
     harness = await running(1)
     stored = harness.kube.read("Secret", "aurora-governance-g1")
     harness.kube.remove("Secret", "aurora-governance-g1")
@@ -466,7 +457,7 @@ async def rotated_away(harness: Harness, *keys: str) -> Harness:
 
 
 @pytest.mark.parametrize("pods", few_of(["run on", "restart"]))
-async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_restored(pods: str) -> None:
+async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_restored(pods):
     harness = await running(2)
     names = ("aurora-0", "aurora-1")
     before = await rotated_away(harness, *names)
@@ -499,7 +490,7 @@ async def test_keys_lost_in_an_etcd_rollback_are_reported_and_then_replaced_or_r
     assert all(min(harness.member_keys(name)) > 1 for name in names), "an old key is not used again"
 
 
-async def test_pod_starts_without_its_lost_key_and_loads_it_once_restored() -> None:
+async def test_pod_starts_without_its_lost_key_and_loads_it_once_restored():
     harness = await running(1)
     lost = harness.kube.read("Secret", "aurora-0-g1")["data"]["private.pem"]
     for kind, name in (("Secret", "aurora-0-g1"), ("Secret", "aurora-0-keys"), ("Pod", "aurora-0")):
@@ -520,7 +511,7 @@ async def with_rotated_governance() -> Harness:
 
 
 @pytest.mark.parametrize("how", ["its Secret is deleted", "etcd is set back"])
-async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how: str) -> None:
+async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how):
     harness, before = await with_rotated_governance(), await running(2)
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]
     if how == "etcd is set back":
@@ -545,7 +536,7 @@ async def test_governance_key_lost_after_a_rotation_is_reported_and_restored(how
     )
 
 
-async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported() -> None:
+async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_key_is_reported():
     harness = await with_rotated_governance()
     lost = harness.kube.read("Secret", "aurora-governance-g2")["data"]["private.pem"]
     for name in ("aurora-governance-g1", "aurora-governance-g2"):
@@ -567,7 +558,7 @@ async def test_governance_secret_is_restored_from_its_private_key_and_a_wrong_ke
     assert harness.member_keys("aurora-1") == [1, 2]
 
 
-async def test_user_provided_key_replaces_the_generated_key_of_a_running_validator() -> None:
+async def test_user_provided_key_replaces_the_generated_key_of_a_running_validator():
     harness = await running(2)
     mine = Ed25519Signer(b"1" * 32)
     harness.kube.put(secret("my-key", private_pem=mine.pem()))
@@ -578,7 +569,7 @@ async def test_user_provided_key_replaces_the_generated_key_of_a_running_validat
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_user_provided_key_is_reported_while_missing_and_then_used() -> None:
+async def test_user_provided_key_is_reported_while_missing_and_then_used():
     mine, next_one = Ed25519Signer(b"1" * 32), Ed25519Signer(b"2" * 32)
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 2})
@@ -601,7 +592,7 @@ async def test_user_provided_key_is_reported_while_missing_and_then_used() -> No
 # Revocation
 
 
-async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None:
+async def test_revocation_is_pending_until_every_node_has_confirmed_it():
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     old = harness.status("MembershipKey", "aurora-1")["activeKeyId"]
@@ -631,7 +622,7 @@ async def test_revocation_is_pending_until_every_node_has_confirmed_it() -> None
     assert harness.context.event_counts["KeyRevoked"] == harness.context.event_counts["KeyRotated"] == 1
 
 
-async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cause_no_write() -> None:
+async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cause_no_write():
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-reconcile", {"spec": {"holderIdentity": "aurora-0"}})
 
@@ -654,7 +645,7 @@ async def test_status_shows_the_lease_holders_comparison_and_new_times_alone_cau
     assert harness.world["reconcile"]["lastReconcileTime"] == "1970-01-01T00:02:30Z"
 
 
-async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAssertion) -> None:
+async def test_delayed_revocation_reports_its_cause(text_snapshot):
     harness = await running(1)
     keys = ("aurora-0", "aurora-governance")
     for name in keys:
@@ -672,7 +663,7 @@ async def test_delayed_revocation_reports_its_cause(text_snapshot: SnapshotAsser
     assert harness.condition("World", "aurora", "RevocationsConverged") == ("True", "AsExpected")
 
 
-async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() -> None:
+async def test_forced_revocation_applies_once_and_reaches_nodes_that_return():
     harness = await running(4)
     name = "aurora-governance"
     rotate(harness, name, 2)
@@ -694,7 +685,7 @@ async def test_forced_revocation_applies_once_and_reaches_nodes_that_return() ->
     assert harness.condition("MembershipKey", name, "RevocationsConverged") == ("False", "UnknownKey")
 
 
-async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_and_an_etcd_rollback() -> None:
+async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_and_an_etcd_rollback():
     before, revoked = await running(4), await running(4)
     old = revoked.status("MembershipKey", "aurora-1")["activeKeyId"]
     revoke(revoked, "aurora-1", old)
@@ -718,7 +709,7 @@ async def test_revocation_survives_the_loss_of_its_key_resource_of_all_statuses_
     assert states(without_statuses, "aurora-1") == {1: "Revoked", 2: "Active"}
 
 
-async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
+async def test_directory_is_not_submitted_until_it_has_been_stored():
     harness = await running(2)
     harness.kube.forbidden = ["apply ConfigMap aurora-membership"]
     rotate(harness, "aurora-1", 2)
@@ -731,7 +722,7 @@ async def test_directory_is_not_submitted_until_it_has_been_stored() -> None:
 
 
 @pytest.mark.parametrize("known", [True, False])
-async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) -> None:
+async def test_forged_revocation_in_the_config_map_is_ignored(*, known):
     harness = await running(4)
     if known:
         await harness.once()
@@ -745,7 +736,7 @@ async def test_forged_revocation_in_the_config_map_is_ignored(*, known: bool) ->
     assert harness.world.get("revocations", []) == []
 
 
-async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot: SnapshotAssertion) -> None:
+async def test_replaced_genesis_config_map_is_reported_and_not_used(text_snapshot):
     harness = await running(1)
     other = (await running(1, storage={"snapshotInterval": 7})).kube.read("ConfigMap", "aurora-genesis")
     before = harness.world["genesisHash"]

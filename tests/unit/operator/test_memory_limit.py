@@ -1,7 +1,5 @@
 """Tests that a validator is not replaced by a pod whose memory limit is too low for it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -33,14 +31,12 @@ def set_limit(harness: Harness, limit: str) -> None:
         ("32Mi", "64Mi", 0, True),
     ],
 )
-def test_only_a_lowered_limit_must_exceed_the_peak(
-    before: str | None, after: str | None, peak_mib: int, fits: bool
-) -> None:
+def test_only_a_lowered_limit_must_exceed_the_peak(before, after, peak_mib, fits):
     problem = explain_low_memory_limit(resources(before), resources(after), peak_bytes=peak_mib * MIB)
     assert (not problem) is fits
 
 
-async def test_only_validator_keeps_running_until_the_limit_fits() -> None:
+async def test_only_validator_keeps_running_until_the_limit_fits():
     harness = await running(1)
     harness.nodes.peak_memory_bytes, old_uid = 300 * MIB, harness.uids()["aurora-0"]
     set_limit(harness, "256Mi")
@@ -57,7 +53,7 @@ async def test_only_validator_keeps_running_until_the_limit_fits() -> None:
     assert harness.condition("World", "aurora", "Stalled")[0] != "True"
 
 
-async def test_limit_that_admission_gives_the_canary_counts(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_limit_that_admission_gives_the_canary_counts(monkeypatch):
     harness = await running(1)
     harness.nodes.peak_memory_bytes, old_uid, step = 300 * MIB, harness.uids()["aurora-0"], harness.nodes.step
 

@@ -1,7 +1,5 @@
 """When the operator builds an unchanged source again."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_control.modules.build import BuiltModule
@@ -22,7 +20,7 @@ def reapply(cluster: Cluster, value: str | None) -> None:
     cluster.kube.merge("WorldModule", "town", {"metadata": {"annotations": {REAPPLY_ANNOTATION: value}}})
 
 
-async def test_each_new_value_builds_once(cluster: Cluster) -> None:
+async def test_each_new_value_builds_once(cluster):
     await cluster.settle()
     for value, builds in (("1", 2), (None, 2), ("1", 2), ("12", 3)):
         reapply(cluster, value)
@@ -31,9 +29,7 @@ async def test_each_new_value_builds_once(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("phase", "state"), [("Succeeded", "Ready Active"), ("Failed", "BuildFailed")])
-async def test_a_build_is_not_repeated_while_its_result_cannot_be_stored(
-    cluster: Cluster, phase: str, state: str
-) -> None:
+async def test_a_build_is_not_repeated_while_its_result_cannot_be_stored(cluster, phase, state):
     cluster.pod_status = {"phase": phase}
     await cluster.once()
     cluster.kube.admit = lambda _verb, kind, _name: "protected" if kind == "Secret" else ""
@@ -47,7 +43,7 @@ async def test_a_build_is_not_repeated_while_its_result_cannot_be_stored(
     assert (cluster.builds, cluster.objects("Pod")) == (1, [])
 
 
-async def test_a_request_outlasts_its_annotation(cluster: Cluster) -> None:
+async def test_a_request_outlasts_its_annotation(cluster):
     await cluster.settle()
     reapply(cluster, "now")
     await cluster.once()
@@ -58,9 +54,7 @@ async def test_a_request_outlasts_its_annotation(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize(("value", "builds"), [("old", 1), ("new", 2)])
-async def test_a_value_that_an_earlier_operator_has_served_builds_nothing(
-    cluster: Cluster, value: str, builds: int
-) -> None:
+async def test_a_value_that_an_earlier_operator_has_served_builds_nothing(cluster, value, builds):
     await cluster.settle()
     source_hash = cluster.harness.status("WorldModule", "town")["sourceHash"]
     checkpoint = Checkpoint(revision=f"{'0' * 64}/{source_hash}old").encode()
@@ -70,7 +64,7 @@ async def test_a_value_that_an_earlier_operator_has_served_builds_nothing(
     assert (cluster.state(), cluster.builds) == ("Ready Active", builds)
 
 
-async def test_the_status_identifies_the_version_of_a_lost_build(cluster: Cluster) -> None:
+async def test_the_status_identifies_the_version_of_a_lost_build(cluster):
     await cluster.settle()
     cluster.kube.remove("Secret", RECORD)
     await cluster.settle()
@@ -80,7 +74,7 @@ async def test_the_status_identifies_the_version_of_a_lost_build(cluster: Cluste
     assert "" in [call["known_version"] for call in cluster.calls[-2:]]
 
 
-async def test_a_build_from_the_ledger_replaces_the_stored_one(cluster: Cluster) -> None:
+async def test_a_build_from_the_ledger_replaces_the_stored_one(cluster):
     await cluster.settle()
     code = CODE + b"earlier"
     manifest = {**MANIFEST, "module_id": "town", "wasm_hash": content_id(code)}
@@ -89,7 +83,7 @@ async def test_a_build_from_the_ledger_replaces_the_stored_one(cluster: Cluster)
     assert (cluster.active, cluster.builds) == ({"town": "earlier"}, 1)
 
 
-async def test_a_missing_security_fix_is_one_warning_that_ends_with_the_rebuild(cluster: Cluster) -> None:
+async def test_a_missing_security_fix_is_one_warning_that_ends_with_the_rebuild(cluster):
     cluster.obstacles["town"] = Deployment(reason="Active", module_id="town", version="1", built_by="0.2.0")
     await cluster.settle()
     assert cluster.state() == "Ready Active, SecurityFixMissing SecurityFixMissing"

@@ -1,7 +1,5 @@
 """The status of modules: failing rules, undeclared modules, and the faults that get a grace period."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any
@@ -48,7 +46,7 @@ def degraded(cluster: Cluster) -> tuple[str, str]:
     return cluster.harness.condition("WorldModule", "town", "Degraded")
 
 
-async def test_failing_rules_are_reported_without_failing_a_deployment(cluster: Cluster, report: Report) -> None:
+async def test_failing_rules_are_reported_without_failing_a_deployment(cluster, report):
     harness = cluster.harness
     assert degraded(cluster) == ("", ""), "these nodes are too old to report their modules"
     await report(FAILING)
@@ -68,7 +66,7 @@ async def test_failing_rules_are_reported_without_failing_a_deployment(cluster: 
     assert (degraded(cluster)[0], harness.condition("World", "aurora", "RulesFailing")) == ("False", ("", ""))
 
 
-async def test_a_failure_outlasts_an_outage_but_not_its_version(cluster: Cluster, report: Report) -> None:
+async def test_a_failure_outlasts_an_outage_but_not_its_version(cluster, report):
     await report(FAILING)
     cluster.harness.nodes.unreachable = ["aurora-0"]
     await report()
@@ -80,7 +78,7 @@ async def test_a_failure_outlasts_an_outage_but_not_its_version(cluster: Cluster
     assert (cluster.state(), degraded(cluster)) == ("Ready Active", ("", ""))
 
 
-def test_the_reports_of_the_nodes_that_run_the_latest_version_are_merged() -> None:
+def test_the_reports_of_the_nodes_that_run_the_latest_version_are_merged():
     def status(height: int, module: ActiveModule, state: str = "in_sync") -> NodeStatus:
         return NodeStatus(sync_state=state, head=Head(height=height), modules=(module,))
 
@@ -97,14 +95,14 @@ def test_the_reports_of_the_nodes_that_run_the_latest_version_are_merged() -> No
     assert fingerprint({"a": status(9, TOWN)}).facts != fingerprint({"a": status(9, FAILING)}).facts
 
 
-def test_the_message_about_many_failures_is_short_and_ends_with_the_remedy() -> None:
+def test_the_message_about_many_failures_is_short_and_ends_with_the_remedy():
     modules = [dataclasses.replace(TOWN, module_id=f"m{index}", failing_rules=(RULE,) * 16) for index in range(64)]
     message = describe_failures(modules)
     assert len(message) < 1024
     assert message.endswith("shows the full errors")
 
 
-async def test_a_module_without_a_resource_is_reported_and_left_active(cluster: Cluster, report: Report) -> None:
+async def test_a_module_without_a_resource_is_reported_and_left_active(cluster, report):
     harness = cluster.harness
     for _ in range(2):
         await report(LOOKS, TOWN)
@@ -118,13 +116,13 @@ async def test_a_module_without_a_resource_is_reported_and_left_active(cluster: 
     assert "undeclaredModules" not in harness.status("World", "aurora")
 
 
-async def test_an_ordinary_deletion_is_not_reported_as_undeclared(cluster: Cluster, report: Report) -> None:
+async def test_an_ordinary_deletion_is_not_reported_as_undeclared(cluster, report):
     cluster.kube.remove("WorldModule", "town")
     await report(TOWN)
     assert (cluster.active, cluster.harness.events("ModuleUndeclared")) == ({}, [])
 
 
-async def test_a_blocked_module_shows_the_version_in_the_ledger(cluster: Cluster, report: Report) -> None:
+async def test_a_blocked_module_shows_the_version_in_the_ledger(cluster, report):
     cluster.write_source("broken")
     await report(dataclasses.replace(TOWN, version="by-hand", since_height=9))
     status = cluster.harness.status("WorldModule", "town")
@@ -133,7 +131,7 @@ async def test_a_blocked_module_shows_the_version_in_the_ledger(cluster: Cluster
     assert "version" not in cluster.harness.status("WorldModule", "town")
 
 
-async def test_a_renamed_resource_manages_the_module_of_its_entry_and_keeps_it(cluster: Cluster) -> None:
+async def test_a_renamed_resource_manages_the_module_of_its_entry_and_keeps_it(cluster):
     cluster.kube.remove("WorldModule", "town")
     cluster.apply("dev-town", moduleId=None)
     await cluster.settle()
@@ -146,14 +144,14 @@ async def test_a_renamed_resource_manages_the_module_of_its_entry_and_keeps_it(c
     assert (cluster.active, cluster.objects()) == ({}, [])
 
 
-async def test_a_resource_keeps_the_module_that_it_has_deployed_under_its_name(cluster: Cluster) -> None:
+async def test_a_resource_keeps_the_module_that_it_has_deployed_under_its_name(cluster):
     await cluster.settle()
     cluster.kube.merge("WorldModule", "town", {"spec": {"source": {"entry": "lake.py"}}})
     await cluster.settle()
     assert (cluster.active, cluster.objects()) == ({"town": "one"}, [RECORD])
 
 
-async def test_an_older_resource_with_the_same_entry_does_not_take_over_a_deployed_module(cluster: Cluster) -> None:
+async def test_an_older_resource_with_the_same_entry_does_not_take_over_a_deployed_module(cluster):
     await cluster.settle()
     cause(cluster, "DuplicateModule")
     await cluster.settle()
@@ -191,9 +189,7 @@ def cause(cluster: Cluster, reason: str) -> None:
         ("BuildFailed", 300_000),
     ],
 )
-async def test_a_fault_that_can_heal_stalls_only_after_its_grace_period(
-    cluster: Cluster, reason: str, grace_ms: int
-) -> None:
+async def test_a_fault_that_can_heal_stalls_only_after_its_grace_period(cluster, reason, grace_ms):
     cause(cluster, reason)
     for _ in range(3):
         await cluster.once()
@@ -205,7 +201,7 @@ async def test_a_fault_that_can_heal_stalls_only_after_its_grace_period(
     assert cluster.state() == f"Stalled {reason}"
 
 
-async def test_an_evicted_build_is_retried_within_its_grace_period(cluster: Cluster) -> None:
+async def test_an_evicted_build_is_retried_within_its_grace_period(cluster):
     cause(cluster, "BuildFailed")
     await cluster.settle()
     cluster.pod_status = {"phase": "Succeeded"}
@@ -217,7 +213,7 @@ async def test_an_evicted_build_is_retried_within_its_grace_period(cluster: Clus
 
 
 @pytest.mark.parametrize("reason", ["Drifted", "ProposalRejected"])
-async def test_a_decision_of_a_person_stalls_at_once(cluster: Cluster, reason: str) -> None:
+async def test_a_decision_of_a_person_stalls_at_once(cluster, reason):
     cause(cluster, reason)
     await cluster.settle()
     assert cluster.state() == f"Stalled {reason}"

@@ -3,12 +3,9 @@
 The governance steps are tested against a real node in tests/unit/control/test_module_deployment.py.
 """
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
-from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
 
@@ -143,7 +140,7 @@ async def cluster(monkeypatch: pytest.MonkeyPatch) -> Cluster:
     return created
 
 
-async def test_a_module_is_built_once_and_deployed_with_the_governance_key(cluster: Cluster) -> None:
+async def test_a_module_is_built_once_and_deployed_with_the_governance_key(cluster):
     await cluster.once()
     assert cluster.state() == "Reconciling Building"
     await cluster.settle()
@@ -159,7 +156,7 @@ async def test_a_module_is_built_once_and_deployed_with_the_governance_key(clust
     assert {row.get("observedGeneration") for row in status["conditions"]} == {1}
 
 
-async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster: Cluster) -> None:
+async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster):
     nodes = cluster.harness.nodes
     nodes.slow_sync = ["aurora-0"]
     nodes.step()
@@ -171,7 +168,7 @@ async def test_the_ledger_of_a_validator_that_is_catching_up_is_not_used(cluster
     assert cluster.state() == "Ready Active"
 
 
-async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(cluster: Cluster) -> None:
+async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(cluster):
     await cluster.settle()
     cluster.write_source("one", "src-5f7h")
     cluster.apply(source="src-5f7h", approval="Manual")
@@ -182,7 +179,7 @@ async def test_parameters_need_a_build_but_approval_and_a_renamed_source_do_not(
     assert cluster.builds == 2
 
 
-async def test_a_broken_edit_keeps_the_rules_and_is_built_once(cluster: Cluster) -> None:
+async def test_a_broken_edit_keeps_the_rules_and_is_built_once(cluster):
     await cluster.settle()
     cluster.write_source("broken")
     await cluster.settle()
@@ -195,7 +192,7 @@ async def test_a_broken_edit_keeps_the_rules_and_is_built_once(cluster: Cluster)
     assert (cluster.state(), cluster.builds) == ("Ready Active", 2)
 
 
-async def test_the_build_pod_is_restricted_and_has_no_credentials(cluster: Cluster) -> None:
+async def test_the_build_pod_is_restricted_and_has_no_credentials(cluster):
     template = {"env": [{"name": "TOKEN", "value": "x"}], "resources": {"requests": {"memory": "2Gi"}}}
     cluster.harness.apply("World", "aurora", validators={"template": {**template, "nodeSelector": {"pool": "a"}}})
     await cluster.once()
@@ -227,7 +224,7 @@ def terminated(**state: Any) -> Object:
         ({"conditions": [{"type": "PodScheduled", "reason": "Unschedulable", "message": "full"}]}, "scheduled: full"),
     ],
 )
-async def test_a_failed_pod_is_reported_deleted_and_retried(cluster: Cluster, status: Object, expected: str) -> None:
+async def test_a_failed_pod_is_reported_deleted_and_retried(cluster, status, expected):
     cluster.pod_status = status
     await cluster.once()
     cluster.harness.now_ms += 301_000
@@ -240,7 +237,7 @@ async def test_a_failed_pod_is_reported_deleted_and_retried(cluster: Cluster, st
     assert cluster.state() == "Ready Active"
 
 
-async def test_an_unreadable_log_is_read_again_without_another_build(cluster: Cluster) -> None:
+async def test_an_unreadable_log_is_read_again_without_another_build(cluster):
     async def unavailable(*_arguments: Any, **_options: Any) -> bytes:
         raise KubernetesError("no route to the kubelet", status=500)
 
@@ -253,9 +250,7 @@ async def test_an_unreadable_log_is_read_again_without_another_build(cluster: Cl
 
 
 @pytest.mark.parametrize(("source", "expected"), [("garbage", "without a result"), ("one", "the limit is 10")])
-async def test_unusable_output_is_not_deployed(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, source: str, expected: str
-) -> None:
+async def test_unusable_output_is_not_deployed(cluster, monkeypatch, source, expected):
     monkeypatch.setattr(build, "MAX_STORED_BYTES", 10)
     cluster.write_source(source)
     await cluster.settle()
@@ -263,7 +258,7 @@ async def test_unusable_output_is_not_deployed(
     assert expected in cluster.message
 
 
-async def test_a_quota_refusal_is_reported_until_it_ends(cluster: Cluster) -> None:
+async def test_a_quota_refusal_is_reported_until_it_ends(cluster):
     await cluster.once()
     (name,) = cluster.objects("Pod")
     cluster.kube.remove("Pod", name)
@@ -275,7 +270,7 @@ async def test_a_quota_refusal_is_reported_until_it_ends(cluster: Cluster) -> No
     assert cluster.state() == "Ready Active"
 
 
-async def test_builds_are_limited_and_superseded_ones_are_dropped(cluster: Cluster) -> None:
+async def test_builds_are_limited_and_superseded_ones_are_dropped(cluster):
     cluster.apply("lake")
     cluster.apply("mill")
     await cluster.once()
@@ -287,7 +282,7 @@ async def test_builds_are_limited_and_superseded_ones_are_dropped(cluster: Clust
     assert cluster.objects("Pod") == cluster.objects("ConfigMap") == []
 
 
-async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster: Cluster) -> None:
+async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster):
     await cluster.settle()
     cluster.kube.merge("ConfigMap", "src", {"data": None})
     await cluster.settle()
@@ -302,7 +297,7 @@ async def test_a_missing_source_or_an_invalid_spec_keeps_the_module(cluster: Clu
     assert (cluster.state(), cluster.active) == ("Stalled InvalidSpec", {"town": "one"})
 
 
-async def test_the_older_of_two_resources_wins_and_hands_over_without_deactivation(cluster: Cluster) -> None:
+async def test_the_older_of_two_resources_wins_and_hands_over_without_deactivation(cluster):
     await cluster.settle()
     cluster.apply("another", moduleId="town")
     await cluster.settle()
@@ -315,14 +310,14 @@ async def test_the_older_of_two_resources_wins_and_hands_over_without_deactivati
 @pytest.mark.parametrize(
     ("spec", "state"), [({"paused": True}, ""), ({"hibernated": True}, ""), ({"unknown": 1}, "Reconciling InvalidSpec")]
 )
-async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster: Cluster, spec: Object, state: str) -> None:
+async def test_nothing_is_built_for_a_stopped_or_invalid_world(cluster, spec, state):
     cluster.harness.apply("World", "aurora", **spec)
     await cluster.settle()
     assert (cluster.state(), cluster.objects()) == (state, [])
     assert cluster.harness.status("WorldModule", "town")["observedGeneration"] == 1
 
 
-async def test_a_module_is_not_ready_without_its_world(cluster: Cluster) -> None:
+async def test_a_module_is_not_ready_without_its_world(cluster):
     await cluster.settle()
     cluster.harness.nodes.unreachable = ["aurora-0"]
     await cluster.settle()
@@ -332,7 +327,7 @@ async def test_a_module_is_not_ready_without_its_world(cluster: Cluster) -> None
     assert (cluster.state(), cluster.objects()) == ("Reconciling WorldMissing", [])
 
 
-async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_deletion(cluster: Cluster) -> None:
+async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_deletion(cluster):
     cluster.obstacles["town"] = Deployment(reason="SignaturesMissing", module_id="town", needs_download=True)
     await cluster.settle()
     (name,) = cluster.objects("ConfigMap")
@@ -344,9 +339,7 @@ async def test_holders_of_offline_keys_get_the_build_and_one_event_about_a_delet
 
 
 @pytest.mark.real_time
-async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_map(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_map(cluster, monkeypatch, tmp_path):
     # The random part does not compress, so the record is nearly full too.
     code = CODE + random.Random(0).randbytes(720_000) + bytes(3_000_000)
     output = encode_build_output(BuiltModule(code, {**MANIFEST, "module_id": "town", "wasm_hash": content_id(code)}))
@@ -374,7 +367,7 @@ async def test_holders_of_offline_keys_get_a_build_that_is_larger_than_a_config_
     assert json.loads((tmp_path / "town.json").read_text())["wasm_hash"] == content_id(code)
 
 
-async def test_deleting_a_resource_that_never_built_deactivates_nothing(cluster: Cluster) -> None:
+async def test_deleting_a_resource_that_never_built_deactivates_nothing(cluster):
     cluster.write_source("broken")
     await cluster.settle()
     cluster.kube.remove("WorldModule", "town")
@@ -382,7 +375,7 @@ async def test_deleting_a_resource_that_never_built_deactivates_nothing(cluster:
     assert (cluster.calls, cluster.objects()) == ([], [])
 
 
-async def test_the_record_of_another_world_deactivates_nothing(cluster: Cluster) -> None:
+async def test_the_record_of_another_world_deactivates_nothing(cluster):
     await cluster.settle()
     cluster.kube.merge("Secret", "aurora.module.town", {"data": {"genesis_hash": "b3RoZXI="}})
     cluster.kube.remove("WorldModule", "town")
@@ -390,7 +383,7 @@ async def test_the_record_of_another_world_deactivates_nothing(cluster: Cluster)
     assert (cluster.active, cluster.objects()) == ({"town": "one"}, [])
 
 
-async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cluster: Cluster) -> None:
+async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cluster):
     cluster.apply("lake")
     cluster.obstacles["lake"] = ValueError("secret")
     await cluster.settle()
@@ -402,7 +395,7 @@ async def test_one_failing_module_does_not_stop_another_but_a_lost_lease_does(cl
 
 
 @pytest.mark.parametrize("before", [True, False])
-async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster: Cluster, before: bool) -> None:
+async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster, before):
     for write in range(1, 100):
         await cluster.start()
         cluster.kube.kill_at, cluster.kube.kill_before = len(cluster.kube.writes) + write, before
@@ -419,7 +412,7 @@ async def test_creation_edit_and_deletion_survive_a_kill_at_each_write(cluster: 
 
 
 @pytest.mark.parametrize("status", [403, 404, 500])
-async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster: Cluster, status: int) -> None:
+async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster, status):
     await cluster.settle()
     cluster.harness.fail_lists(KubernetesError("no", status=status), "WorldModule")
     cluster.kube.remove("Pod", "aurora-0")
@@ -430,7 +423,7 @@ async def test_a_failed_list_is_no_deletion_and_does_not_stop_the_world(cluster:
     assert bool(operator.scopes[None].rejection_of("WorldModule")) == (status != 500)
 
 
-async def test_the_controller_notices_an_edit_of_the_source_and_reads_nothing_until_then(cluster: Cluster) -> None:
+async def test_the_controller_notices_an_edit_of_the_source_and_reads_nothing_until_then(cluster):
     await cluster.settle()
     async with operating(cluster.harness) as operator:
         await asyncio.sleep(5)
@@ -444,7 +437,7 @@ async def test_the_controller_notices_an_edit_of_the_source_and_reads_nothing_un
         await eventually(lambda: cluster.active == {"town": "two"})
 
 
-async def test_a_module_is_not_deactivated_because_the_cache_lacks_its_resource(cluster: Cluster) -> None:
+async def test_a_module_is_not_deactivated_because_the_cache_lacks_its_resource(cluster):
     await cluster.settle()
     async with operating(cluster.harness) as operator:
         await asyncio.sleep(5)
@@ -459,7 +452,7 @@ async def test_a_module_is_not_deactivated_because_the_cache_lacks_its_resource(
     assert not cluster.harness.events("Inactive")
 
 
-async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(cluster: Cluster) -> None:
+async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(cluster):
     await cluster.once()
     cluster.obstacles["town"] = release = asyncio.Event()
     async with operating(cluster.harness, workers=1) as operator:
@@ -476,9 +469,7 @@ async def test_a_hanging_deployment_does_not_delay_the_world_and_is_fenced(clust
 @pytest.mark.parametrize(
     ("kind", "name", "reason"), [("ConfigMap", "src", "SourceMissing"), ("World", "aurora", "WorldMissing")]
 )
-async def test_a_missing_reference_stalls_after_a_grace_period(
-    cluster: Cluster, kind: str, name: str, reason: str
-) -> None:
+async def test_a_missing_reference_stalls_after_a_grace_period(cluster, kind, name, reason):
     cluster.kube.remove(kind, name)
     await cluster.settle()
     assert cluster.state() == f"Reconciling {reason}"
@@ -488,7 +479,7 @@ async def test_a_missing_reference_stalls_after_a_grace_period(
     assert cluster.state() == f"Stalled {reason}"
 
 
-async def test_an_error_that_persists_stalls_after_a_grace_period(cluster: Cluster) -> None:
+async def test_an_error_that_persists_stalls_after_a_grace_period(cluster):
     cluster.obstacles["town"] = InvalidField("is damaged", field="deployment checkpoint")
     await cluster.settle()
     assert cluster.state() == "Reconciling ReconcileFailed"
@@ -500,7 +491,7 @@ async def test_an_error_that_persists_stalls_after_a_grace_period(cluster: Clust
     assert cluster.state() == "Ready Active"
 
 
-async def test_a_record_without_an_owner_is_adopted(cluster: Cluster) -> None:
+async def test_a_record_without_an_owner_is_adopted(cluster):
     await cluster.settle()
     owners = cluster.kube.read("Secret", "aurora.module.town")["metadata"]["ownerReferences"]
     cluster.kube.merge("Secret", "aurora.module.town", {"metadata": {"ownerReferences": None}})
@@ -509,7 +500,7 @@ async def test_a_record_without_an_owner_is_adopted(cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("write", [1, 2, 3])
-async def test_a_deletion_during_a_build_leaves_nothing_after_a_kill(cluster: Cluster, write: int) -> None:
+async def test_a_deletion_during_a_build_leaves_nothing_after_a_kill(cluster, write):
     await cluster.once()
     assert len(cluster.objects()) == 3
     cluster.kube.remove("WorldModule", "town")
@@ -518,7 +509,7 @@ async def test_a_deletion_during_a_build_leaves_nothing_after_a_kill(cluster: Cl
     assert (cluster.kube.kill_at, cluster.objects()) == (None, [])
 
 
-async def test_a_world_without_modules_is_not_searched_for_builds(cluster: Cluster) -> None:
+async def test_a_world_without_modules_is_not_searched_for_builds(cluster):
     kinds, find = [], cluster.kube.find
 
     async def recording(kind: str, *arguments: Any, **options: Any) -> Any:
@@ -531,7 +522,7 @@ async def test_a_world_without_modules_is_not_searched_for_builds(cluster: Clust
     assert kinds == ["WorldModule", "Secret"]
 
 
-async def test_the_status_lists_build_warnings_until_the_source_changes(cluster: Cluster) -> None:
+async def test_the_status_lists_build_warnings_until_the_source_changes(cluster):
     cluster.obstacles["town"] = Deployment(
         reason="Active", module_id="town", version="1", build_warnings=("a.py:1: b",)
     )

@@ -87,12 +87,12 @@ def everything() -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("obj", everything(), ids=lambda obj: f"{obj['kind']}-{obj['metadata']['name']}")
-def test_every_object_is_valid_against_the_kubernetes_schema(obj: dict[str, Any]) -> None:
+def test_every_object_is_valid_against_the_kubernetes_schema(obj):
     validate(obj, KUBERNETES, strict=True)
 
 
 @pytest.mark.parametrize(("name", "spec"), list(pods()))
-def test_pods_meet_the_restricted_pod_security_standard(name: str, spec: dict[str, Any]) -> None:
+def test_pods_meet_the_restricted_pod_security_standard(name, spec):
     assert not {"hostNetwork", "hostPID", "hostIPC", "hostUsers"} & spec.keys(), name
     allowed = {"configMap", "secret", "projected", "emptyDir", "persistentVolumeClaim"}
     assert all(len((volume.keys() - {"name"}) & allowed) == 1 for volume in spec["volumes"])
@@ -112,7 +112,7 @@ def test_pods_meet_the_restricted_pod_security_standard(name: str, spec: dict[st
         assert container["imagePullPolicy"] == "IfNotPresent"
 
 
-def test_pods_set_no_user_id_if_the_cluster_assigns_one() -> None:
+def test_pods_set_no_user_id_if_the_cluster_assigns_one():
     for name, spec in pods(Image(reference="node:1", user_id=None)):
         contexts = [spec["securityContext"], *(container["securityContext"] for container in spec["containers"])]
         assert not {"runAsUser", "runAsGroup", "fsGroup"} & {field for context in contexts for field in context}, name
@@ -120,7 +120,7 @@ def test_pods_set_no_user_id_if_the_cluster_assigns_one() -> None:
 
 
 @pytest.mark.parametrize(("name", "spec"), list(pods()))
-def test_pods_have_probes_and_a_grace_period_and_only_validators_get_a_token(name: str, spec: dict[str, Any]) -> None:
+def test_pods_have_probes_and_a_grace_period_and_only_validators_get_a_token(name, spec):
     assert spec["automountServiceAccountToken"] is False
     assert spec["enableServiceLinks"] is False
     assert spec["terminationGracePeriodSeconds"] >= 15
@@ -132,7 +132,7 @@ def test_pods_have_probes_and_a_grace_period_and_only_validators_get_a_token(nam
 
 
 @pytest.mark.parametrize(("name", "spec"), list(pods()))
-def test_every_mount_has_a_volume_and_only_data_and_tmp_are_writable(name: str, spec: dict[str, Any]) -> None:
+def test_every_mount_has_a_volume_and_only_data_and_tmp_are_writable(name, spec):
     volumes = [volume["name"] for volume in spec["volumes"]]
     assert len(volumes) == len(dict.fromkeys(volumes)), name
     for mount in spec["containers"][0]["volumeMounts"]:
@@ -140,14 +140,14 @@ def test_every_mount_has_a_volume_and_only_data_and_tmp_are_writable(name: str, 
         assert mount.get("readOnly", False) == (mount["mountPath"] not in ("/data", "/tmp"))
 
 
-def test_private_keys_appear_only_in_secrets() -> None:
+def test_private_keys_appear_only_in_secrets():
     pem = SIGNER.pem().decode().splitlines()[1]
     for obj in everything():
         if obj["kind"] != "Secret":
             assert pem not in str(obj)
 
 
-def test_node_role_grants_access_only_to_its_leases() -> None:
+def test_node_role_grants_access_only_to_its_leases():
     plan = topology()
     _, role, binding = services.node_access(plan, plan.members[2])
     assert role["rules"] == [
@@ -161,12 +161,12 @@ def test_node_role_grants_access_only_to_its_leases() -> None:
     assert binding["subjects"][0]["name"] == "aurora-2"
 
 
-def test_leader_lease_continues_from_the_last_term() -> None:
+def test_leader_lease_continues_from_the_last_term():
     assert services.leases(topology(), last_term=0)[0]["spec"] == {}
     assert services.leases(topology(), last_term=7)[0]["spec"] == {"leaseTransitions": 6}
 
 
-def test_template_is_applied_to_the_pod_and_claim_and_keeps_the_operators_labels() -> None:
+def test_template_is_applied_to_the_pod_and_claim_and_keeps_the_operators_labels():
     template = {
         "template": {
             "nodeSelector": {"disk": "fast"},
@@ -200,7 +200,7 @@ def test_template_is_applied_to_the_pod_and_claim_and_keeps_the_operators_labels
 
 
 @pytest.mark.parametrize(("kind", "field"), [("gateway", "gateway"), ("observer", "observers")])
-def test_gateway_and_observer_templates_apply_to_all_their_containers(kind: str, field: str) -> None:
+def test_gateway_and_observer_templates_apply_to_all_their_containers(kind, field):
     template = {
         "resources": {"limits": {"cpu": "250m"}},
         "nodeSelector": {"disk": "fast"},
@@ -233,9 +233,7 @@ def test_gateway_and_observer_templates_apply_to_all_their_containers(kind: str,
         ([{"operator": "Exists", "effect": "NoSchedule"}], ["not-ready", "unreachable"]),
     ],
 )
-def test_gateway_is_evicted_quickly_from_a_dead_machine_unless_overridden(
-    said: list[dict[str, Any]], added: list[str]
-) -> None:
+def test_gateway_is_evicted_quickly_from_a_dead_machine_unless_overridden(said, added):
     template = {"template": {"tolerations": said}}
     plan = topology(gateway=template, template=template)
     found = follower_deployment(plan, "gateway", IMAGE)["spec"]["template"]["spec"].get("tolerations", [])
@@ -251,7 +249,7 @@ def test_gateway_is_evicted_quickly_from_a_dead_machine_unless_overridden(
     [({}, "false"), ({"podLabels": {"sidecar.istio.io/inject": "true"}}, "true")],
     ids=["unsaid", "said"],
 )
-def test_pods_opt_out_of_service_meshes_unless_overridden(own: dict[str, Any], says: str) -> None:
+def test_pods_opt_out_of_service_meshes_unless_overridden(own, says):
     plan = topology(gateway={"template": own}, template={"template": own})
     follower = follower_deployment(plan, "gateway", IMAGE)["spec"]["template"]
     for pod in (follower, validator_pod(plan, plan.members[0], IMAGE, claim="c")):
@@ -260,7 +258,7 @@ def test_pods_opt_out_of_service_meshes_unless_overridden(own: dict[str, Any], s
         assert pod["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
 
 
-def test_gateways_and_observers_are_safe_to_evict_but_validators_are_not() -> None:
+def test_gateways_and_observers_are_safe_to_evict_but_validators_are_not():
     """The cluster autoscaler keeps any machine that runs a pod with an emptyDir, unless the pod has this annotation."""
     name, plan = "cluster-autoscaler.kubernetes.io/safe-to-evict", topology()
     for kind in ("gateway", "observer"):
@@ -272,13 +270,13 @@ def test_gateways_and_observers_are_safe_to_evict_but_validators_are_not() -> No
 
 
 @pytest.mark.parametrize("kind", ["gateway", "observer"])
-def test_default_follower_limits_are_one_cpu_and_2gi_per_container(kind: str) -> None:
+def test_default_follower_limits_are_one_cpu_and_2gi_per_container(kind):
     spec = follower_deployment(topology(), kind, IMAGE)["spec"]["template"]["spec"]
     for container in (*spec["initContainers"], *spec["containers"]):
         assert container["resources"]["limits"] == {"cpu": "1", "memory": "2Gi"}
 
 
-def test_template_hash_changes_with_image_and_config_but_not_with_replicas() -> None:
+def test_template_hash_changes_with_image_and_config_but_not_with_replicas():
     plan, node = topology(), topology().members[0]
     same = template_hash(plan, node, IMAGE)
     assert template_hash(topology(5), node, IMAGE) == same
@@ -318,9 +316,7 @@ CHANGED = {
         (CHANGED, TEMPLATE, "82bd0801b2da3cc5"),
     ],
 )
-def test_validator_template_hash_is_unchanged_since_the_release(
-    spec: dict[str, Any], own: dict[str, Any], released: str
-) -> None:
+def test_validator_template_hash_is_unchanged_since_the_release(spec, own, released):
     """``released`` is the hash that operator 0.7.0 writes on pods. A different hash would mark them as outdated."""
     plan = plan_world(world(**spec), [validator("own", **own)], [])
     node = next(node for node in plan.nodes if node.name == "own")
@@ -335,12 +331,12 @@ def test_validator_template_hash_is_unchanged_since_the_release(
         ({"gateway": {"template": {key: TEMPLATE[key] for key in TEMPLATE if key != "storage"}}}, "1bcb6e79963dc155"),
     ],
 )
-def test_gateway_template_hash_is_unchanged_since_the_release(spec: dict[str, Any], released: str) -> None:
+def test_gateway_template_hash_is_unchanged_since_the_release(spec, released):
     """``released`` is the hash that operator 0.7.0 writes on Deployments."""
     assert follower_hash(plan_world(world(**spec), [], []), "gateway", IMAGE) == released
 
 
-def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator() -> None:
+def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validator():
     asked = {"annotations": {RESTARTED_AT: "2026-12-21"}}
     plan, one = topology(), plan_world(world(), [validator("own", asked), validator("other")], [])
     metadata = dataclasses.replace(plan.world.metadata, **asked)
@@ -359,14 +355,14 @@ def test_restarted_at_annotation_changes_the_hash_of_all_pods_or_of_one_validato
     ("replicas", "by_hand", "stay"),
     [(1, 0, None), (3, 0, None), (4, 0, 3), (7, 0, 5), (1, 3, 3), (4, 3, 5), (3, 4, 5), (0, 4, 3)],
 )
-def test_disruption_budget_keeps_a_quorum_of_all_validators(replicas: int, by_hand: int, stay: int | None) -> None:
+def test_disruption_budget_keeps_a_quorum_of_all_validators(replicas, by_hand, stay):
     mine = [validator(f"hand-{number}") for number in range(by_hand)]
     made = services.disruption_budget(plan_world(world(validators={"replicas": replicas}), mine, []))
     assert (made["spec"]["minAvailable"] if made else None) == stay
     assert made is None or "maxUnavailable" not in made["spec"], "Kubernetes would not count those made by hand"
 
 
-def test_disruption_budget_does_not_let_a_ready_non_member_stand_in_for_a_member() -> None:
+def test_disruption_budget_does_not_let_a_ready_non_member_stand_in_for_a_member():
     plan = topology(5)
     members = [node for node in plan.members if node.name != "aurora-4"]
     smaller = topology(4)
@@ -378,7 +374,7 @@ def test_disruption_budget_does_not_let_a_ready_non_member_stand_in_for_a_member
     assert [made["spec"]["minAvailable"] for made in (joining, ready) if made] == [3, 4]
 
 
-def test_network_policies_admit_peers_operator_and_clients_and_can_be_disabled() -> None:
+def test_network_policies_admit_peers_operator_and_clients_and_can_be_disabled():
     validators, gateway = services.network_policies(topology(), "operators")
     ports = [rule["ports"] for rule in validators["spec"]["ingress"]]
     assert [[port["port"] for port in row] for row in ports] == [[4001, 8080], [8080], [8081]]
@@ -388,7 +384,7 @@ def test_network_policies_admit_peers_operator_and_clients_and_can_be_disabled()
     assert services.network_policies(topology(network={"networkPolicy": False}), "operators") == []
 
 
-def test_network_policies_allow_api_server_ports_dns_and_metrics_readers() -> None:
+def test_network_policies_allow_api_server_ports_dns_and_metrics_readers():
     prometheus = {"namespaceSelector": {"matchLabels": {"kubernetes.io/metadata.name": "monitoring"}}}
     validators, gateway = services.network_policies(
         topology(), "operators", api_server_ports=(8443,), readers=(prometheus,)
@@ -400,7 +396,7 @@ def test_network_policies_allow_api_server_ports_dns_and_metrics_readers() -> No
 
 
 @pytest.mark.parametrize("kind", ["ClusterIP", "NodePort", "LoadBalancer"])
-def test_only_observers_expose_their_peer_port_outside_the_world(kind: str) -> None:
+def test_only_observers_expose_their_peer_port_outside_the_world(kind):
     service = {"type": kind, "port": 80, "peerPort": 4100, "annotations": {"a": "b"}}
     plan = topology(gateway={"service": {"type": kind}}, observers={"replicas": 1, "service": service})
     made = services.follower_service(plan, "observer")
@@ -427,15 +423,13 @@ def test_only_observers_expose_their_peer_port_outside_the_world(kind: str) -> N
         ({"type": "LoadBalancer", "ports": [{"name": "p2p", "port": 4001}]}, {"hostname": "lb.test"}, "lb.test:4001"),
     ],
 )
-def test_observer_address_comes_from_the_node_port_or_load_balancer(
-    service: dict[str, Any], status: dict[str, Any], address: str
-) -> None:
+def test_observer_address_comes_from_the_node_port_or_load_balancer(service, status, address):
     live = {"spec": service, "status": {"loadBalancer": {"ingress": [status]} if status else {}}}
     assert services.peer_address(live, ["", "2001:db8::1"]) == address
     assert services.peer_address(None, ["192.0.2.1"]) == ""
 
 
-def test_peers_service_publishes_pods_before_they_are_ready() -> None:
+def test_peers_service_publishes_pods_before_they_are_ready():
     service = services.peers_service(topology())["spec"]
     assert (service["clusterIP"], service["publishNotReadyAddresses"]) == ("None", True)
     pod = validator_pod(topology(), topology().members[0], IMAGE, claim="c")
@@ -443,7 +437,7 @@ def test_peers_service_publishes_pods_before_they_are_ready() -> None:
     assert (pod["spec"]["hostname"], pod["spec"]["subdomain"]) == ("aurora-0", "aurora-peers")
 
 
-def test_gateway_generates_its_own_identity_and_mounts_only_the_access_secret() -> None:
+def test_gateway_generates_its_own_identity_and_mounts_only_the_access_secret():
     deployment = follower_deployment(topology(gateway={"replicas": 3}), "gateway", IMAGE)
     spec = deployment["spec"]["template"]["spec"]
     assert deployment["spec"]["replicas"] == 3
@@ -454,7 +448,7 @@ def test_gateway_generates_its_own_identity_and_mounts_only_the_access_secret() 
     assert 0 < int(drain) < spec["terminationGracePeriodSeconds"], "clients are sent to it for a moment more"
 
 
-def test_standalone_validator_with_a_custom_id_is_addressed_by_its_pod_name() -> None:
+def test_standalone_validator_with_a_custom_id_is_addressed_by_its_pod_name():
     mine = validator("hand", validatorId="handmade", identity={"secretRef": {"name": "mine", "key": "id"}})
     plan = plan_world(world(), [mine], [])
     node = next(node for node in plan.nodes if node.name == "hand")
@@ -466,7 +460,7 @@ def test_standalone_validator_with_a_custom_id_is_addressed_by_its_pod_name() ->
     assert '"hand.aurora-peers:4001"' in files.peers_document(plan, {"hand": "12D3"}, {})
 
 
-def test_canary_requests_only_the_resources_that_the_new_pod_adds() -> None:
+def test_canary_requests_only_the_resources_that_the_new_pod_adds():
     def asked(**resources: dict[str, str]) -> dict[str, dict[str, str]]:
         return dict(canary(resources=resources)["spec"]["containers"][0]["resources"])
 
@@ -476,7 +470,7 @@ def test_canary_requests_only_the_resources_that_the_new_pod_adds() -> None:
     assert asked(requests={"cpu": "10m"}) == {"requests": {"cpu": "0"}, "limits": {}}
 
 
-def test_canary_is_scheduled_like_the_new_pod_but_without_anti_affinity() -> None:
+def test_canary_is_scheduled_like_the_new_pod_but_without_anti_affinity():
     alone = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "kubernetes.io/hostname"}]}
     placed = {"nodeSelector": {"disk": "fast"}, "affinity": {"podAntiAffinity": alone, "podAffinity": alone}}
     made = canary(**placed, podLabels={"team": "sea"})
@@ -488,7 +482,7 @@ def test_canary_is_scheduled_like_the_new_pod_but_without_anti_affinity() -> Non
     assert canary(keeps_volume=False)["spec"]["volumes"] == []
 
 
-def test_pod_counts_as_restarting_until_it_is_first_ready() -> None:
+def test_pod_counts_as_restarting_until_it_is_first_ready():
     """The kubelet reports Ready as False from the moment the pod is created."""
     made, begun, ready = (f"2026-01-01T00:00:{second:02}Z" for second in (1, 3, 9))
     meta = {"name": "aurora-0", "creationTimestamp": made}

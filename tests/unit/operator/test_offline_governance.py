@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.drafts import Draft
 from agentworld_core.messages import Revocation
@@ -69,7 +68,7 @@ async def running() -> Harness:
     return harness
 
 
-async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_snapshot: SnapshotAssertion) -> None:
+async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_snapshot):
     harness = declared()
     await harness.settle()
     assert harness.kube.names("Pod") == []
@@ -95,7 +94,7 @@ async def test_world_starts_once_two_of_three_keys_have_signed_its_genesis(text_
     assert not any("private.pem" in harness.kube.read("Secret", f"{name}-g1")["data"] for name in PEOPLE)
 
 
-async def test_suggested_patch_command_works_for_a_large_document(tmp_path: Path) -> None:
+async def test_suggested_patch_command_works_for_a_large_document(tmp_path):
     harness = declared()
     await harness.settle()
     text = harness.message("World", "aurora", "Degraded")
@@ -112,7 +111,7 @@ async def with_pending_scale_up() -> Harness:
     return harness
 
 
-async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None:
+async def test_signatures_on_separate_copies_of_a_directory_are_merged():
     harness = await with_pending_scale_up()
     assert len(harness.members) == 1
     assert harness.nodes.submitted == []
@@ -130,7 +129,7 @@ async def test_signatures_on_separate_copies_of_a_directory_are_merged() -> None
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssertion) -> None:
+async def test_revocation_waits_for_two_signatures(text_snapshot):
     harness = await running()
     revoked = [{"keyId": EVE.key_id, "reason": "stolen"}]
     harness.kube.merge("MembershipKey", "eve", {"spec": {"revoked": revoked}})
@@ -149,7 +148,7 @@ async def test_revocation_waits_for_two_signatures(text_snapshot: SnapshotAssert
     assert [key.key_id for key in draft.lacks()[0].keys] == sorted([ADA.key_id, BOB.key_id])
 
 
-async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(monkeypatch):
     async def sign_drafts() -> None:
         await harness.settle()
         while waiting(harness):
@@ -177,7 +176,7 @@ async def test_the_record_of_an_old_key_is_kept_until_its_revocation_is_signed(m
     assert "aurora-0-g2" not in harness.kube.names("Secret")
 
 
-async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signature() -> None:
+async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signature():
     harness = await with_pending_scale_up()
     current = harness.nodes.chain[-1]
     statement = Revocation(
@@ -196,7 +195,7 @@ async def test_user_prepared_draft_is_kept_only_once_it_has_a_governance_signatu
     assert all(EVE.key_id in node.revoked for node in harness.nodes.nodes.values())
 
 
-async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_a_draft() -> None:
+async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_a_draft():
     harness = await with_pending_scale_up()
     ((name, draft),) = waiting(harness).items()
     other = Draft(document=genesis_of_another_world())
@@ -217,7 +216,7 @@ async def test_one_stolen_key_and_signatures_of_other_documents_do_not_complete_
     assert [lack.count for lack in waiting(harness)[name].lacks()] == [1]
 
 
-async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
+async def test_deleted_draft_is_rebuilt_from_the_current_spec():
     harness = await with_pending_scale_up()
     await harness.edit(validators={"replicas": 1})
     assert [*waiting(harness)] == ["directory-2.cbor"]
@@ -227,7 +226,7 @@ async def test_deleted_draft_is_rebuilt_from_the_current_spec() -> None:
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures() -> None:
+async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures():
     harness = await running()
     harness.apply("MembershipKey", "eve", generation=2, publicKey=ZOE.public_key.hex())
     await harness.settle()
@@ -243,7 +242,7 @@ async def test_offline_key_is_rotated_with_a_new_public_key_and_two_signatures()
 
 @pytest.mark.parametrize("before", few_of([True, False]), ids=["before", "after"])
 @pytest.mark.parametrize("first", few_of(range(1, 10), 0, 1))
-async def test_no_signature_is_lost_after_a_crash_at_any_write(before: bool, first: int) -> None:
+async def test_no_signature_is_lost_after_a_crash_at_any_write(before, first):
     world = await with_pending_scale_up()
     sign(world, ADA)
 

@@ -1,7 +1,5 @@
 """The operator is not alone: GitOps tools remove annotations, autoscalers scale, and cert-manager edits routes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -26,7 +24,7 @@ async def count_starts(harness: Harness) -> int:
 
 
 @pytest.mark.parametrize(("kind", "name", "pods"), [("World", "aurora", 2), ("Validator", "aurora-0", 1)])
-async def test_only_a_new_value_of_the_annotation_restarts_pods(kind: str, name: str, pods: int) -> None:
+async def test_only_a_new_value_of_the_annotation_restarts_pods(kind, name, pods):
     harness = await running(1)
     for value, expected in (("1", pods), (None, 0), ("1", 0), (None, 0), ("2", pods)):
         annotate(harness, kind, name, **{RESTARTED_AT: value})
@@ -34,7 +32,7 @@ async def test_only_a_new_value_of_the_annotation_restarts_pods(kind: str, name:
         assert await count_starts(harness) == expected, value
 
 
-async def test_restart_is_completed_although_its_annotation_is_removed_early() -> None:
+async def test_restart_is_completed_although_its_annotation_is_removed_early():
     harness = await running(2)
     annotate(harness, "World", "aurora", **{RESTARTED_AT: "1"})
     await harness.once()
@@ -43,7 +41,7 @@ async def test_restart_is_completed_although_its_annotation_is_removed_early() -
     assert [harness.nodes.restarts.count(f"aurora-{number}") for number in range(2)] == [2, 2]
 
 
-async def test_restart_that_an_older_operator_has_served_is_not_repeated() -> None:
+async def test_restart_that_an_older_operator_has_served_is_not_repeated():
     harness = await running(1)
     genesis = harness.kube.read("ConfigMap", "aurora-genesis")["metadata"]["annotations"].copy()
     annotate(harness, "World", "aurora", **{RESTARTED_AT: "1"})
@@ -54,7 +52,7 @@ async def test_restart_that_an_older_operator_has_served_is_not_repeated() -> No
     assert await count_starts(harness) == 0
 
 
-async def test_only_a_new_value_of_the_reapply_annotation_repeats_a_build(cluster: Cluster) -> None:  # noqa: F811
+async def test_only_a_new_value_of_the_reapply_annotation_repeats_a_build(cluster):  # noqa: F811
     cluster.write_source("broken")
     for value, builds in ((None, 1), ("1", 2), (None, 2), ("1", 2), ("12", 3)):
         annotate(cluster.harness, "WorldModule", "town", **{REAPPLY_ANNOTATION: value})
@@ -62,7 +60,7 @@ async def test_only_a_new_value_of_the_reapply_annotation_repeats_a_build(cluste
         assert cluster.builds == builds, value
 
 
-async def test_removal_of_the_reapply_annotation_does_not_interrupt_a_build(cluster: Cluster) -> None:  # noqa: F811
+async def test_removal_of_the_reapply_annotation_does_not_interrupt_a_build(cluster):  # noqa: F811
     annotate(cluster.harness, "WorldModule", "town", **{REAPPLY_ANNOTATION: "1"})
     await cluster.once()
     annotate(cluster.harness, "WorldModule", "town", **{REAPPLY_ANNOTATION: None})
@@ -81,7 +79,7 @@ async def edit(harness: Harness, **spec: Any) -> int:
     return int(harness.kube.read("Deployment", GATEWAY)["spec"]["replicas"])
 
 
-async def test_gateways_of_a_world_without_a_count_are_scaled_by_others() -> None:
+async def test_gateways_of_a_world_without_a_count_are_scaled_by_others():
     harness = await running(1)
     assert await scale(harness, 3) == 3
     assert GATEWAY in harness.kube.names("PodDisruptionBudget")
@@ -95,13 +93,13 @@ async def test_gateways_of_a_world_without_a_count_are_scaled_by_others() -> Non
 
 
 @pytest.mark.parametrize("replicas", [0, 1, 2])
-async def test_declared_number_of_gateways_is_enforced_until_it_is_removed(replicas: int) -> None:
+async def test_declared_number_of_gateways_is_enforced_until_it_is_removed(replicas):
     harness = await running(1, gateway={"replicas": replicas})
     assert await scale(harness, 3) == replicas
     assert await edit(harness, gateway={"replicas": None}) == 1
 
 
-async def test_challenge_path_stays_on_the_ingress_but_an_edit_of_our_path_is_reverted() -> None:
+async def test_challenge_path_stays_on_the_ingress_but_an_edit_of_our_path_is_reverted():
     harness = await running(1, gateway={"ingress": {"host": "world.example.com"}})
 
     async def backends_after(*names: str) -> list[str]:
@@ -129,7 +127,7 @@ async def test_challenge_path_stays_on_the_ingress_but_an_edit_of_our_path_is_re
         ("RoleBinding", "aurora-0", "subjects", False),
     ],
 )
-async def test_added_items_are_kept_unless_they_grant_access(kind: str, name: str, path: str, is_kept: bool) -> None:
+async def test_added_items_are_kept_unless_they_grant_access(kind, name, path, is_kept):
     harness = await running(1, gateway={"httpRoute": {"parentRefs": [{"name": "edge"}]}})
 
     def items() -> Any:

@@ -8,7 +8,6 @@ import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_core.membership.directory import DirectoryChanges, find_member
@@ -80,7 +79,7 @@ def budget(harness: Harness) -> int:
 # Before the genesis exists
 
 
-async def test_party_publishes_its_card_and_creates_no_genesis() -> None:
+async def test_party_publishes_its_card_and_creates_no_genesis():
     harness = await with_card()
     assert [(item.member_id, address_of(item)) for item in own_card(harness).members] == [("aurora-0", ADDRESS)]
     assert (harness.kube.names("ConfigMap"), harness.kube.names("Pod")) == (["aurora-unsigned"], [])
@@ -90,7 +89,7 @@ async def test_party_publishes_its_card_and_creates_no_genesis() -> None:
     assert harness.outcome.requeue_seconds is None
 
 
-async def test_card_waits_for_the_load_balancer_address(text_snapshot: SnapshotAssertion) -> None:
+async def test_card_waits_for_the_load_balancer_address(text_snapshot):
     harness = await with_card(join={"service": {"annotations": {"example.org/kind": "tcp"}}})
     service = harness.kube.read("Service", "aurora-0-p2p")
     assert (service["spec"]["type"], service["metadata"]["annotations"]["example.org/kind"]) == ("LoadBalancer", "tcp")
@@ -104,7 +103,7 @@ async def test_card_waits_for_the_load_balancer_address(text_snapshot: SnapshotA
     assert harness.nodes.board == []
 
 
-async def test_each_join_address_gets_a_service_for_its_validator() -> None:
+async def test_each_join_address_gets_a_service_for_its_validator():
     harness = await with_card(2, {"addresses": ["a.example:30001", "a.example:30002"]})
     for number in (0, 1):
         spec = harness.kube.read("Service", f"aurora-{number}-p2p")["spec"]
@@ -112,7 +111,7 @@ async def test_each_join_address_gets_a_service_for_its_validator() -> None:
         assert (spec["ports"][0]["port"], spec["publishNotReadyAddresses"]) == (30_001 + number, True)
 
 
-async def test_the_port_of_a_former_load_balancer_does_not_become_a_node_port() -> None:
+async def test_the_port_of_a_former_load_balancer_does_not_become_a_node_port():
     harness = await with_card(join={})
     harness.kube.merge("Service", "aurora-0-p2p", {"status": {"loadBalancer": {"ingress": [{"ip": "192.0.2.7"}]}}})
     harness.apply("World", "aurora", join={"service": {"type": "NodePort"}})
@@ -121,7 +120,7 @@ async def test_the_port_of_a_former_load_balancer_does_not_become_a_node_port() 
     assert spec["ports"][0]["nodePort"] in range(30_000, 32_768), "the API server accepts no other"
 
 
-async def test_genesis_is_fetched_from_peers_by_a_temporary_pod_with_the_identity_of_the_first_validator() -> None:
+async def test_genesis_is_fetched_from_peers_by_a_temporary_pod_with_the_identity_of_the_first_validator():
     harness = await waiting_party()
     genesis = founded(own_card(harness), *map(card, OTHERS))
     await harness.edit(join={"genesisHash": genesis_hash(genesis), "peers": ["wrong.example:4300"]})
@@ -143,7 +142,7 @@ async def test_genesis_is_fetched_from_peers_by_a_temporary_pod_with_the_identit
     assert FETCHER not in (*harness.kube.names("Pod"), *harness.kube.names("NetworkPolicy"))
 
 
-async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy() -> None:
+async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy():
     harness = await with_card(gateway={"access": {}})
     genesis = founded(own_card(harness), *map(card, OTHERS))
     await harness.edit(join={"genesisHash": genesis_hash(genesis), "peers": ["ada.example:4100"]})
@@ -155,7 +154,7 @@ async def test_the_pod_that_fetches_the_genesis_enforces_the_access_policy() -> 
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
 
 
-async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
+async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_snapshot):
     harness, alone = await waiting_party(), read_genesis((await running(1)).kube.read("ConfigMap", "aurora-genesis"))
     harness.nodes.served = founded(*map(card, GOVERNANCE))
     await harness.edit(join={"genesisHash": "ab" * 32, "peers": ["first.example:4200"]})
@@ -166,7 +165,7 @@ async def test_fetched_genesis_must_be_pinned_and_belong_to_a_shared_world(text_
     assert "aurora-genesis" not in harness.kube.names("ConfigMap")
 
 
-async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_snapshot: SnapshotAssertion) -> None:
+async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_snapshot):
     harness = await waiting_party()
     cards = [own_card(harness), *map(card, OTHERS)]
     genesis, bare = founded(*cards), unsigned_genesis(*cards)
@@ -187,9 +186,7 @@ async def test_uploaded_genesis_is_accepted_once_it_is_complete_and_pinned(text_
     [(None, "spec.join: "), ({}, "spec.join.genesisHash: "), ({"genesisHash": "ab" * 32}, "spec.join.genesisHash.")],
     ids=["no_join", "no_hash", "other_hash"],
 )
-async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
-    join: Any, field: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(join, field, text_snapshot):
     harness = await running_party(1)
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
     harness.kube.remove("World", "aurora")
@@ -200,7 +197,7 @@ async def test_adopted_shared_genesis_is_refused_unless_it_is_pinned(
     assert harness.kube.names("Pod") == []
 
 
-async def test_card_keys_survive_the_deletion_of_the_world() -> None:
+async def test_card_keys_survive_the_deletion_of_the_world():
     harness = await waiting_party()
     before = harness.world["card"]
     harness.kube.remove("World", "aurora")
@@ -208,7 +205,7 @@ async def test_card_keys_survive_the_deletion_of_the_world() -> None:
     assert harness.world["card"] == before
 
 
-async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party() -> None:
+async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party():
     harness = await running_party(1)
     harness.nodes.commit(2)
     await harness.settle()
@@ -221,7 +218,7 @@ async def test_pinned_genesis_adopts_the_objects_of_a_deleted_party() -> None:
 # A running party
 
 
-async def test_status_reports_all_parties_and_the_local_validators(text_snapshot: SnapshotAssertion) -> None:
+async def test_status_reports_all_parties_and_the_local_validators(text_snapshot):
     harness = await founder()
     counts = {"desired": 1, "ready": 1, "inSync": 1, "summary": "1/1", "quorum": 3, "tolerates": 1, "votes": "4/4"}
     assert (harness.world["validators"], harness.world["phase"]) == (counts, "Ready")
@@ -240,7 +237,7 @@ async def test_status_reports_all_parties_and_the_local_validators(text_snapshot
     assert harness.members == ["ada-0", "aurora-0", "bob-0", "eve-0"]
 
 
-async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
+async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely():
     harness = await running_party(1)
     harness.nodes.commit()
     await harness.settle()
@@ -255,7 +252,7 @@ async def test_idle_party_writes_nothing_and_a_busy_one_writes_rarely() -> None:
     assert len(harness.kube.writes) <= 4
 
 
-async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> None:
+async def test_nodes_can_reach_other_parties_and_have_minimal_permissions():
     harness = await running_party(1)
     others = ["ada.example:4100", "bob.example:4100", "eve.example:4100", "first.example:4200"]
     assert addresses(harness) == ["aurora-0.aurora-peers:4001", *others]
@@ -271,7 +268,7 @@ async def test_nodes_can_reach_other_parties_and_have_minimal_permissions() -> N
     assert [rule["verbs"] for rule in harness.kube.read("Role", "aurora-0")["rules"]] == [["get"], ["create"]]
 
 
-async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
+async def test_validator_has_a_pass_only_while_it_is_not_a_member():
     harness = await running_party(1)
     assert "passes" not in config(harness, "settings.json")
     await harness.edit(validators={"replicas": 2}, join={"addresses": [ADDRESS, "b.example:2"]})
@@ -279,7 +276,7 @@ async def test_validator_has_a_pass_only_while_it_is_not_a_member() -> None:
     assert [*config(harness, "settings.json")["passes"]] == [added]
 
 
-async def test_new_address_of_another_party_is_signed_and_used_without_a_restart() -> None:
+async def test_new_address_of_another_party_is_signed_and_used_without_a_restart():
     harness = await running_party(1)
     await harness.once()
     members, restarts = harness.nodes.chain[-1].members, [*harness.nodes.restarts]
@@ -296,7 +293,7 @@ async def test_new_address_of_another_party_is_signed_and_used_without_a_restart
     assert {row["present"] for row in harness.world["parties"]} == {0}
 
 
-async def test_party_is_not_done_with_its_own_changes_until_the_others_have_signed_them() -> None:
+async def test_party_is_not_done_with_its_own_changes_until_the_others_have_signed_them():
     harness = await running_party(1)
     harness.apply("Validator", "aurora-0", weight=2)
     await harness.settle()
@@ -312,9 +309,7 @@ async def test_party_is_not_done_with_its_own_changes_until_the_others_have_sign
 
 
 @pytest.mark.quick
-async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_membership_change_waits_for_a_manual_signature_and_shows_the_command(text_snapshot):
     harness = await running_party(1)
     harness.nodes.propose(removal_changes(harness.nodes.chain[-1], ["eve"]), "ada", "bob")
     await harness.settle()
@@ -339,7 +334,7 @@ async def party_of_version(version: int) -> Harness:
     return harness
 
 
-async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
+async def test_protocol_upgrade_waits_for_the_threshold_of_parties():
     harness = await party_of_version(4)
     await harness.edit(governance={"rules": 5})
     assert "(upgrade to protocol version 5) is waiting for signatures" in world_message(harness, "Progressing")
@@ -351,7 +346,7 @@ async def test_protocol_upgrade_waits_for_the_threshold_of_parties() -> None:
     assert waiting(harness) == {}
 
 
-async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_it() -> None:
+async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_it():
     harness = await party_of_version(4)
     harness.nodes.propose(UPGRADE, "ada", "bob")
     harness.nodes.propose(dataclasses.replace(UPGRADE, governance_threshold=2), "ada", "bob")
@@ -363,7 +358,7 @@ async def test_upgrade_of_other_parties_is_signed_only_if_the_manifest_asks_for_
     assert [(item.rules, item.governance_threshold) for item in harness.nodes.chain] == [(0, 3), (5, 3)]
 
 
-async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> None:
+async def test_manual_signature_of_an_upgrade_survives_a_routine_change():
     harness = await party_of_version(4)
     harness.nodes.propose(UPGRADE, "ada")
     await harness.settle()
@@ -378,13 +373,13 @@ async def test_manual_signature_of_an_upgrade_survives_a_routine_change() -> Non
     assert harness.nodes.chain[-1].rules == 5
 
 
-async def test_no_upgrade_is_proposed_to_the_version_of_the_genesis() -> None:
+async def test_no_upgrade_is_proposed_to_the_version_of_the_genesis():
     harness = await party_of_version(5)
     await harness.edit(governance={"rules": 5})
     assert (harness.nodes.board, waiting(harness)) == ([], {})
 
 
-async def test_party_does_not_sign_an_upgrade_that_its_validator_lacks(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_party_does_not_sign_an_upgrade_that_its_validator_lacks(monkeypatch):
     harness = await party_of_version(4)
     monkeypatch.setattr(fake_nodes, "MAX_PROTOCOL_VERSION", 4)
     await harness.edit(governance={"rules": 5})
@@ -399,7 +394,7 @@ async def unadmitted_party() -> Harness:
     return harness
 
 
-async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> None:
+async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card():
     harness = await unadmitted_party()
     leaked = own_card(harness).governance.key_id
     harness.apply("MembershipKey", "aurora-governance", revoked=[{"keyId": leaked, "reason": "leaked"}])
@@ -410,7 +405,7 @@ async def test_a_key_that_is_revoked_before_the_admission_leaves_the_card() -> N
 
 
 @pytest.mark.quick
-async def test_new_party_votes_once_its_card_is_admitted() -> None:
+async def test_new_party_votes_once_its_card_is_admitted():
     harness = await unadmitted_party()
     assert harness.condition("World", "aurora", "Progressing") == ("True", "NotAdmitted")
     assert "PodDisruptionBudget" not in {kind for kind, *_ in harness.kube.objects}
@@ -421,9 +416,7 @@ async def test_new_party_votes_once_its_card_is_admitted() -> None:
     assert (harness.world["phase"], harness.world["validators"]["votes"]) == ("Ready", "5/5")
 
 
-async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_deleted_validator_keeps_running_and_reports_the_missing_signatures(text_snapshot):
     harness = await founder(2, (*OTHERS, "zoe"))
     await harness.edit(validators={"replicas": 1})
     harness.kube.remove("Validator", "aurora-1")
@@ -436,7 +429,7 @@ async def test_deleted_validator_keeps_running_and_reports_the_missing_signature
     assert [name for _, _, name in harness.kube.objects if name.startswith("aurora-1-")] == []
 
 
-async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: SnapshotAssertion) -> None:
+async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot):
     harness = await running_party(1)
     await harness.edit({"annotations": {"agentworld.dev/transfer-to": "aurora-0"}})
     assert harness.events("TransferRefused")[0] == text_snapshot
@@ -449,23 +442,19 @@ async def test_leader_transfer_is_refused_in_a_shared_world(text_snapshot: Snaps
     ("replicas", "away", "must_stay"),
     [(1, [], 0), (1, ["ada-0"], 1), (1, ["ada-0", "bob-0"], 0), (2, [], 1), (2, ["ada-0"], 2)],
 )
-async def test_disruption_budget_protects_the_local_pods_that_the_quorum_needs(
-    replicas: int, away: Any, must_stay: int
-) -> None:
+async def test_disruption_budget_protects_the_local_pods_that_the_quorum_needs(replicas, away, must_stay):
     harness = await running_party(replicas)
     harness.nodes.away = away
     await harness.settle()
     assert budget(harness) == must_stay
 
 
-async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party() -> None:
+async def test_no_disruption_budget_is_created_if_the_quorum_needs_every_party():
     harness = await founder(1, ("ada", "bob"))
     assert (harness.world["phase"], harness.kube.names("PodDisruptionBudget")) == ("Ready", [])
 
 
-async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_reachable(text_snapshot):
     harness = await running_party(1)
     # The turn of the second of four parties.
     turn_ms = PARTY_TURN_MS * (4 * (harness.now_ms // (4 * PARTY_TURN_MS) + 1) + 1)
@@ -490,7 +479,7 @@ async def test_validator_is_replaced_only_in_its_turn_and_while_the_others_are_r
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_party_with_if_missing_create_ignores_other_worlds_in_its_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_party_with_if_missing_create_ignores_other_worlds_in_its_bucket(monkeypatch):
     buckets.Buckets(monkeypatch).at("old").put(f"{'cd' * 32}/keys/1.age", b"")
     harness = Harness()
     buckets.put_secret(harness, "s3", buckets.SECRETS["s3"])
@@ -501,9 +490,7 @@ async def test_party_with_if_missing_create_ignores_other_worlds_in_its_bucket(m
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_party_is_restored_with_only_its_own_keys(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_party_is_restored_with_only_its_own_keys(monkeypatch, text_snapshot):
     before = await running_party(backup=buckets.BACKUP)
     genesis, store = before.nodes.document, buckets.Buckets(monkeypatch)
     others = [Ed25519Signer(bytes([one.seed[0] + 10]) * 32) for one in GOVERNANCE.values()]
@@ -530,7 +517,7 @@ async def scale_up_and_back(replicas: int) -> Harness:
     return harness
 
 
-async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires() -> None:
+async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires():
     harness = await scale_up_and_back(2)
     assert harness.condition("World", "aurora", "Degraded") == ("True", "DraftOutdated")
     harness.nodes.board = []
@@ -544,7 +531,7 @@ async def test_scale_up_that_was_taken_back_is_not_gossiped_and_expires() -> Non
     assert "aurora-1-g1" not in harness.kube.names("Secret")
 
 
-async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation() -> None:
+async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation():
     harness = await scale_up_and_back(3)
     (scale_up,) = waiting(harness).values()
     key_id = find_member(harness.nodes.chain[-1], "aurora-0").keys[0].key_id
@@ -565,7 +552,7 @@ async def test_scale_up_that_was_taken_back_keeps_its_keys_during_a_revocation()
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_party_that_names_another_governance_key_is_told_to_revert() -> None:
+async def test_party_that_names_another_governance_key_is_told_to_revert():
     harness = await running_party(1)
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
     harness.apply("World", "aurora", governance={"keys": ["ops"]})

@@ -1,11 +1,8 @@
 """The status reports where a World's pods really run, and what to do if one waits for a dead Kubernetes node."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.kubectl.status import build_world_state
 from agentworld_control.conditions import MAX_MESSAGE_LENGTH, true
@@ -80,9 +77,7 @@ def hang(harness: Harness, pod: str) -> None:
         ("abcd", None, "PlacementUnknown"),
     ],
 )
-async def test_fault_tolerance_names_the_place_whose_loss_stops_the_world(
-    machines: str, zones: str | None, reason: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_fault_tolerance_names_the_place_whose_loss_stops_the_world(machines, zones, reason, text_snapshot):
     harness = await placed(machines, zones)
     assert tolerance(harness) == ("True", reason)
     assert explanation(harness) == text_snapshot
@@ -92,7 +87,7 @@ async def test_fault_tolerance_names_the_place_whose_loss_stops_the_world(
 
 
 @pytest.mark.slow
-async def test_only_votes_that_are_present_can_be_spared() -> None:
+async def test_only_votes_that_are_present_can_be_spared():
     harness = await placed("aabbccd", "wwxxyyz")
     assert tolerance(harness) == ("True", "AsExpected")
     harness.apply("Validator", "aurora-6", suspend=True)
@@ -101,7 +96,7 @@ async def test_only_votes_that_are_present_can_be_spared() -> None:
 
 
 @pytest.mark.slow
-async def test_weights_count_instead_of_pods() -> None:
+async def test_weights_count_instead_of_pods():
     harness = await placed("aabbccd", "wwxxyyz")
     harness.apply("Validator", "aurora-2", weight=2)
     await harness.settle()
@@ -110,13 +105,13 @@ async def test_weights_count_instead_of_pods() -> None:
 
 
 @pytest.mark.slow
-async def test_crash_fault_model_needs_only_three_zones() -> None:
+async def test_crash_fault_model_needs_only_three_zones():
     harness = await placed("abcde", "xxyyz", consensus={"faultModel": "Crash"})
     assert tolerance(harness) == ("True", "AsExpected")
 
 
 @pytest.mark.slow
-async def test_votes_of_other_parties_count_as_elsewhere() -> None:
+async def test_votes_of_other_parties_count_as_elsewhere():
     harness = await founder()
     add_node(harness.kube, "a", zone="x")
     schedule(harness, "aurora-0", "a")
@@ -125,12 +120,12 @@ async def test_votes_of_other_parties_count_as_elsewhere() -> None:
 
 
 @pytest.mark.slow
-async def test_world_that_tolerates_no_failure_keeps_its_reason() -> None:
+async def test_world_that_tolerates_no_failure_keeps_its_reason():
     assert tolerance(await placed("a", "x")) == ("False", "NoFaultTolerated")
 
 
 @pytest.mark.slow
-async def test_reason_outlasts_a_restart_and_ends_when_the_validator_has_moved() -> None:
+async def test_reason_outlasts_a_restart_and_ends_when_the_validator_has_moved():
     harness = await placed("abca", "wxyw")
     harness.kube.remove("Pod", "aurora-3")
     await harness.once()
@@ -143,7 +138,7 @@ async def test_reason_outlasts_a_restart_and_ends_when_the_validator_has_moved()
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("second", "reason"), [("a", "SharedNode"), ("e", "SharedZone"), ("b", "AsExpected")])
-async def test_gateways_in_one_place_are_reported(second: str, reason: str) -> None:
+async def test_gateways_in_one_place_are_reported(second, reason):
     harness = await placed("abcd", "wxyz", gateway={"replicas": 2})
     add_node(harness.kube, "e", zone="w")
     schedule(harness, "aurora-gateway-0", "a")
@@ -154,7 +149,7 @@ async def test_gateways_in_one_place_are_reported(second: str, reason: str) -> N
 
 
 @pytest.mark.slow
-async def test_history_on_one_machine_is_reported() -> None:
+async def test_history_on_one_machine_is_reported():
     harness = await placed("aabbccd", "wwxxyyz")
     harness.nodes.roles = {f"aurora-{number}": ("validator",) for number in range(2, 7)}
     await harness.once()
@@ -162,7 +157,7 @@ async def test_history_on_one_machine_is_reported() -> None:
     assert "all blocks (aurora-0, aurora-1) run in Kubernetes node a" in explanation(harness)
 
 
-async def test_nodes_are_cached_and_survive_a_failed_request(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_nodes_are_cached_and_survive_a_failed_request(monkeypatch):
     kube, cache, expected = FakeKube(), KubeNodes(), {"a": KubeNode(zone="x", is_ready=True)}
     status = {"conditions": [{"type": "Ready", "status": "True"}]}
     pods = [{"metadata": {"name": name, "uid": name}, "spec": {"nodeName": "a"}, "status": status} for name in "pq"]
@@ -186,9 +181,7 @@ async def test_nodes_are_cached_and_survive_a_failed_request(monkeypatch: pytest
 
 @pytest.mark.slow
 @pytest.mark.parametrize("machines", ["abcd", "d"])
-async def test_validator_on_a_dead_node_gets_advice_that_keeps_the_only_copy(
-    machines: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_validator_on_a_dead_node_gets_advice_that_keeps_the_only_copy(machines, text_snapshot):
     harness, name = await placed(machines, "----"), f"aurora-{len(machines) - 1}"
     add_node(harness.kube, "d", ready="Unknown")
     harness.nodes.unreachable.append(name)
@@ -207,7 +200,7 @@ async def test_validator_on_a_dead_node_gets_advice_that_keeps_the_only_copy(
 
 
 @pytest.mark.slow
-async def test_pod_that_hangs_on_a_working_node_gets_no_advice_to_taint_it() -> None:
+async def test_pod_that_hangs_on_a_working_node_gets_no_advice_to_taint_it():
     harness = await placed("abcd", "----")
     hang(harness, "aurora-3")
     harness.now_ms += 300_000
@@ -218,7 +211,7 @@ async def test_pod_that_hangs_on_a_working_node_gets_no_advice_to_taint_it() -> 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("pod", ["aurora-3", "aurora-gateway-0"])
-async def test_hibernation_names_the_dead_node_even_if_nodes_cannot_be_read(pod: str) -> None:
+async def test_hibernation_names_the_dead_node_even_if_nodes_cannot_be_read(pod):
     harness = await placed("abcd")
     schedule(harness, pod, "d")
     hang(harness, pod)
@@ -234,7 +227,7 @@ async def test_hibernation_names_the_dead_node_even_if_nodes_cannot_be_read(pod:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("suffix", ["", ".canary"])
-async def test_rollout_names_the_dead_node_that_it_waits_for(suffix: str) -> None:
+async def test_rollout_names_the_dead_node_that_it_waits_for(suffix):
     harness = await running(4, gateway={"replicas": 0})
     harness.apply("World", "aurora", validators={"template": {"podLabels": {"new": "yes"}}})
     await harness.once()
@@ -249,7 +242,7 @@ async def test_rollout_names_the_dead_node_that_it_waits_for(suffix: str) -> Non
 
 
 @pytest.mark.slow
-async def test_new_world_names_the_dead_node_that_holds_a_pod_of_its_predecessor() -> None:
+async def test_new_world_names_the_dead_node_that_holds_a_pod_of_its_predecessor():
     harness = await placed("d", deletionPolicy="Delete")
     hang(harness, "aurora-0")
     harness.kube.remove("World", "aurora")
@@ -259,7 +252,7 @@ async def test_new_world_names_the_dead_node_that_holds_a_pod_of_its_predecessor
     assert TAINT in harness.message("World", "aurora", "Reconciling")
 
 
-def test_advice_is_complete_in_a_long_message_and_needs_the_whole_name() -> None:
+def test_advice_is_complete_in_a_long_message_and_needs_the_whole_name():
     long = with_advice(true("Degraded", message="pod w-1. " + "x" * MAX_MESSAGE_LENGTH), {"w-1": "Do this"})
     assert (len(long.message), long.message.endswith(". Do this")) == (MAX_MESSAGE_LENGTH, True)
     other = true("Degraded", message="pods w-10 and w-1.canary")

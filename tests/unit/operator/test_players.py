@@ -1,7 +1,5 @@
 """A World with player tokens: its ticket key, the keys of the cluster's issuer, and the network."""
 
-from __future__ import annotations
-
 import json
 
 import pytest

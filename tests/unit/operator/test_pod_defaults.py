@@ -1,7 +1,5 @@
 """The defaults that the operator gives all pods help new pods, and neither restart old ones nor single out helpers."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
@@ -35,7 +33,7 @@ def set_default_pull_secret(harness: Harness) -> None:
     harness.context = dataclasses.replace(harness.context, settings=settings)
 
 
-def test_pods_prefer_other_zones_without_a_constraint_that_needs_the_zone_label() -> None:
+def test_pods_prefer_other_zones_without_a_constraint_that_needs_the_zone_label():
     for pod in node_pods():
         terms = [item["podAffinityTerm"] for item in pod["spec"]["affinity"]["podAntiAffinity"][PREFERRED]]
         assert [term["topologyKey"] for term in terms] == [HOSTNAME_LABEL, ZONE_LABEL]
@@ -43,21 +41,21 @@ def test_pods_prefer_other_zones_without_a_constraint_that_needs_the_zone_label(
         assert [item["topologyKey"] for item in pod["spec"]["topologySpreadConstraints"]] == [HOSTNAME_LABEL]
 
 
-def test_template_that_spreads_its_pods_gets_no_default_preference() -> None:
+def test_template_that_spreads_its_pods_gets_no_default_preference():
     affinity = {"podAntiAffinity": {PREFERRED: [{"weight": 1, "podAffinityTerm": {"topologyKey": "rack"}}]}}
     spread = {"topologyKey": "rack", "maxSkew": 1, "whenUnsatisfiable": "DoNotSchedule", "labelSelector": {}}
     assert node_pods(validators={"template": {"affinity": affinity}})[0]["spec"]["affinity"] == affinity
     assert "affinity" not in node_pods(validators={"template": {"topologySpreadConstraints": [spread]}})[0]["spec"]
 
 
-def test_every_pod_gets_the_default_pull_secret_unless_the_world_names_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_pod_gets_the_default_pull_secret_unless_the_world_names_one(monkeypatch):
     monkeypatch.setattr(test_helper_pods, "IMAGE", IMAGE)
     pods = [*node_pods(), *(test_helper_pods.helper(kind, {}) for kind in test_helper_pods.HELPERS)]
     assert [pull_secrets_of(pod) for pod in pods] == [["registry"]] * 5
     assert [pull_secrets_of(pod) for pod in node_pods(image={"pullSecrets": [{"name": "own"}]})] == [["own"]] * 2
 
 
-async def test_new_defaults_restart_no_running_pod(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_defaults_restart_no_running_pod(monkeypatch):
     harness = Harness()
     with monkeypatch.context() as patch:
         patch.setattr(pod_base, "_affinity", lambda *_: {})
@@ -68,7 +66,7 @@ async def test_new_defaults_restart_no_running_pod(monkeypatch: pytest.MonkeyPat
     assert harness.uids() == before
 
 
-async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_secret() -> None:
+async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_secret():
     harness = Harness()
     harness.nodes.image_missing = True
     await harness.edit()
@@ -79,7 +77,7 @@ async def test_pods_that_cannot_pull_are_replaced_once_for_a_new_default_pull_se
     assert "(registry) must exist in namespace default" in harness.message("World", "aurora", "Degraded")
 
 
-async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_secret() -> None:
+async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_secret():
     harness = await running(1, gateway={"replicas": 0})
     harness.nodes.bad_images.append("private:2")
     await harness.edit(image={"repository": "private", "tag": "2"})
@@ -90,10 +88,10 @@ async def test_canary_that_cannot_pull_is_tried_again_with_a_new_default_pull_se
 
 @pytest.mark.parametrize("policy", ["LimitRange", "quota scope"])
 async def test_build_runs_under_a_policy_that_admits_only_pods_like_the_nodes(
-    cluster: Cluster,  # noqa: F811
-    monkeypatch: pytest.MonkeyPatch,
-    policy: str,
-) -> None:
+    cluster,  # noqa: F811
+    monkeypatch,
+    policy,
+):
     resources = {"requests": {"memory": "256Mi"}, "limits": {"memory": "1Gi"}}
     await cluster.harness.edit(validators={"template": {"resources": resources}})
     create, node = cluster.kube.create, cluster.kube.read("Pod", "aurora-0")
@@ -115,7 +113,7 @@ async def test_build_runs_under_a_policy_that_admits_only_pods_like_the_nodes(
     assert cluster.active == {"town": "one"}
 
 
-async def test_build_that_waits_for_its_pod_on_a_dead_node_gets_advice(cluster: Cluster) -> None:  # noqa: F811
+async def test_build_that_waits_for_its_pod_on_a_dead_node_gets_advice(cluster):  # noqa: F811
     cluster.pod_status = {"phase": "Running"}
     await cluster.once()
     (pod,) = cluster.objects("Pod")

@@ -3,15 +3,12 @@
 import asyncio
 import gc
 from collections import Counter
-from pathlib import Path
-from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import kopf
 import pytest
 from aiohttp.test_utils import TestClient, TestServer
 from kubernetes.aio.client import Configuration
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.operator_lease import LEASE
 from agentworld_core.errors import InvalidField
@@ -36,7 +33,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.quick
 
 
-def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
+def test_settings_are_read_from_the_environment_and_have_defaults():
     assert settings_from({}) == Settings()
     settings = settings_from(
         {
@@ -73,13 +70,13 @@ def test_settings_are_read_from_the_environment_and_have_defaults() -> None:
         ("LEASE_NAME", "Not A Name"),
     ],
 )
-def test_invalid_environment_variable_is_named_in_the_error(name: str, value: str) -> None:
+def test_invalid_environment_variable_is_named_in_the_error(name, value):
     with pytest.raises(InvalidField) as caught:
         settings_from({name: value})
     assert caught.value.field == name
 
 
-async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_polls() -> None:
+async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_polls():
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     async with operating(harness, relist_seconds=3600) as operator, time_passing(harness):
@@ -89,9 +86,7 @@ async def test_controller_brings_a_world_to_ready_from_watch_events_and_node_pol
 
 @pytest.mark.slow
 @pytest.mark.real_time  # kopf runs in a thread
-async def test_the_operator_notices_a_new_world_through_its_watches(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_operator_notices_a_new_world_through_its_watches(tmp_path, monkeypatch):
     api = KubeServer(FakeKube())
     async with TestServer(api.app()) as server:
         url = str(server.make_url("")).rstrip("/")
@@ -115,7 +110,7 @@ async def test_the_operator_notices_a_new_world_through_its_watches(
     gc.collect()  # an unclosed session or an abandoned worker warns now, which fails the test
 
 
-async def test_world_deleted_during_a_poll_is_skipped() -> None:
+async def test_world_deleted_during_a_poll_is_skipped():
     harness = await running(1)
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -127,7 +122,7 @@ async def test_world_deleted_during_a_poll_is_skipped() -> None:
         assert (operator.queue.failed, operator.poller.polls) == (0, 1)
 
 
-async def test_controller_keeps_no_state_of_a_deleted_world() -> None:
+async def test_controller_keeps_no_state_of_a_deleted_world():
     harness = await running(1, trust={"caBundle": {"configMapKeyRef": {"name": "ca"}}})
     async with operating(harness) as operator:
         await reconciled(operator)
@@ -139,7 +134,7 @@ async def test_controller_keeps_no_state_of_a_deleted_world() -> None:
         assert harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"] == ""
 
 
-async def test_relist_queues_worlds_that_no_watch_event_announced() -> None:
+async def test_relist_queues_worlds_that_no_watch_event_announced():
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1})
     harness.apply("Validator", "lost", world="elsewhere")
@@ -150,7 +145,7 @@ async def test_relist_queues_worlds_that_no_watch_event_announced() -> None:
     assert (operator.readiness_error(), operator.queue.depth()) == (None, 2)
 
 
-async def test_events_of_unwatched_namespaces_are_ignored() -> None:
+async def test_events_of_unwatched_namespaces_are_ignored():
     harness = Harness()
     harness.apply("World", "aurora")
     operator = create_controller(harness, namespaces=("mine",))
@@ -158,9 +153,7 @@ async def test_events_of_unwatched_namespaces_are_ignored() -> None:
     assert operator.queue.depth() == 0
 
 
-async def test_probes_and_metrics_reflect_the_controller_state(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_probes_and_metrics_reflect_the_controller_state(monkeypatch, text_snapshot):
     driver = create_controller(Harness())
     requests = Counter({"GET": 7, "PATCH": 2})
     driver.scopes[None].watch_events = 12345678
@@ -231,7 +224,7 @@ async def test_probes_and_metrics_reflect_the_controller_state(
     }
 
 
-def test_kopf_is_used_only_for_watching() -> None:
+def test_kopf_is_used_only_for_watching():
     registry = watch_registry(create_controller(Harness()).on_event, AsyncMock())
     assert len(list(registry._watching.get_all_handlers())) == 5
     assert not list(registry._changing.get_all_handlers())
@@ -266,9 +259,7 @@ class FakeApi:
         ({"Validator": KubernetesError("forbidden", status=403)}, 1, "rbac.create"),
     ],
 )
-def test_check_command_reports_missing_crds_and_permissions(
-    errors: dict[str, KubernetesError], code: int, says: str, monkeypatch: pytest.MonkeyPatch, capsys: Any
-) -> None:
+def test_check_command_reports_missing_crds_and_permissions(errors, code, says, monkeypatch, capsys):
     async def connect() -> FakeApi:
         return FakeApi(errors)
 
@@ -279,9 +270,7 @@ def test_check_command_reports_missing_crds_and_permissions(
     assert says in capsys.readouterr().out
 
 
-def test_invalid_settings_and_missing_credentials_exit_with_an_error_message(
-    monkeypatch: pytest.MonkeyPatch, capsys: Any
-) -> None:
+def test_invalid_settings_and_missing_credentials_exit_with_an_error_message(monkeypatch, capsys):
     monkeypatch.setenv("LOG_LEVEL", "loud")
     with pytest.raises(SystemExit) as caught:
         app.main([])

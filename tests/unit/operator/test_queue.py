@@ -36,7 +36,7 @@ until = functools.partial(eventually, seconds=120, pause=0)
 """Poll once per iteration of the event loop."""
 
 
-async def test_key_added_repeatedly_is_processed_once() -> None:
+async def test_key_added_repeatedly_is_processed_once():
     seen: list[str] = []
 
     async def reconcile(key: str) -> float | None:
@@ -52,7 +52,7 @@ async def test_key_added_repeatedly_is_processed_once() -> None:
     assert queue.depth() == 0
 
 
-async def test_key_added_while_in_progress_is_processed_afterwards_and_not_concurrently() -> None:
+async def test_key_added_while_in_progress_is_processed_afterwards_and_not_concurrently():
     gate, running, most, count = asyncio.Event(), 0, 0, 0
 
     async def reconcile(_key: str) -> float | None:
@@ -75,7 +75,7 @@ async def test_key_added_while_in_progress_is_processed_afterwards_and_not_concu
     assert (count, most) == (2, 1)
 
 
-async def test_different_keys_are_processed_concurrently() -> None:
+async def test_different_keys_are_processed_concurrently():
     started: list[str] = []
     gate = asyncio.Event()
 
@@ -92,7 +92,7 @@ async def test_different_keys_are_processed_concurrently() -> None:
         gate.set()
 
 
-async def test_failures_back_off_and_a_success_resets_the_backoff(caplog: pytest.LogCaptureFixture) -> None:
+async def test_failures_back_off_and_a_success_resets_the_backoff(caplog):
     clock, attempts = Clock(), 0
 
     async def reconcile(key: str) -> float | None:
@@ -123,7 +123,7 @@ async def test_failures_back_off_and_a_success_resets_the_backoff(caplog: pytest
     assert "a bug" in caplog.text
 
 
-async def test_earliest_delay_wins_and_a_requested_requeue_is_honored() -> None:
+async def test_earliest_delay_wins_and_a_requested_requeue_is_honored():
     clock, seen = Clock(), 0
 
     async def reconcile(_key: str) -> float | None:
@@ -146,7 +146,7 @@ async def test_earliest_delay_wins_and_a_requested_requeue_is_honored() -> None:
         await until(lambda: seen >= 2)
 
 
-async def test_stall_time_counts_from_the_last_completed_key_and_not_from_the_oldest() -> None:
+async def test_stall_time_counts_from_the_last_completed_key_and_not_from_the_oldest():
     clock, goes_on = Clock(), asyncio.Event()
 
     async def reconcile(key: str) -> None:
@@ -165,7 +165,7 @@ async def test_stall_time_counts_from_the_last_completed_key_and_not_from_the_ol
         assert queue.stalled() == 600
 
 
-async def test_hanging_key_counts_as_stalled_only_once_it_is_added_again() -> None:
+async def test_hanging_key_counts_as_stalled_only_once_it_is_added_again():
     clock, begun = Clock(), asyncio.Event()
 
     async def reconcile(_key: str) -> None:
@@ -184,7 +184,7 @@ async def test_hanging_key_counts_as_stalled_only_once_it_is_added_again() -> No
         assert (queue.age(), queue.stalled()) == (200, 200)
 
 
-async def test_a_free_worker_goes_to_the_group_with_the_fewest_keys_in_progress() -> None:
+async def test_a_free_worker_goes_to_the_group_with_the_fewest_keys_in_progress():
     started: list[str] = []
 
     async def reconcile(key: str) -> None:
@@ -199,7 +199,7 @@ async def test_a_free_worker_goes_to_the_group_with_the_fewest_keys_in_progress(
     assert started == ["a1", "b1", "c1", "a2"]
 
 
-async def test_urgent_key_goes_first_but_a_long_wait_makes_up_for_any_priority() -> None:
+async def test_urgent_key_goes_first_but_a_long_wait_makes_up_for_any_priority():
     seen: list[str] = []
 
     async def reconcile(key: str) -> None:
@@ -217,7 +217,7 @@ async def test_urgent_key_goes_first_but_a_long_wait_makes_up_for_any_priority()
     assert seen == ["starving", "REVOCATION", "EDIT", "CHANGE", "TIMER", "RESYNC"]
 
 
-async def test_a_resync_leaves_the_event_loop_to_an_edit_but_not_forever() -> None:
+async def test_a_resync_leaves_the_event_loop_to_an_edit_but_not_forever():
     started: dict[str, float] = {}
     clock = asyncio.get_running_loop().time
 

@@ -8,7 +8,6 @@ from typing import Any
 
 import pytest
 from obstore.exceptions import GenericError
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_operator.reconcile import bucket
@@ -92,7 +91,7 @@ def assert_nothing_created(harness: Harness) -> None:
 # One manifest for the first start and for the recovery
 
 
-async def test_if_missing_create_starts_a_new_world_in_an_empty_bucket() -> None:
+async def test_if_missing_create_starts_a_new_world_in_an_empty_bucket():
     harness = empty_cluster()
     apply_world(harness, restore=CREATE)
     await harness.settle()
@@ -100,7 +99,7 @@ async def test_if_missing_create_starts_a_new_world_in_an_empty_bucket() -> None
 
 
 @pytest.mark.parametrize("policy", ["Retain", "Delete"])
-async def test_if_missing_create_restores_the_world_in_the_bucket(buckets: Buckets, policy: str) -> None:
+async def test_if_missing_create_restores_the_world_in_the_bucket(buckets, policy):
     before, harness, _, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     apply(harness, **CREATE)
@@ -109,7 +108,7 @@ async def test_if_missing_create_restores_the_world_in_the_bucket(buckets: Bucke
     assert harness.world["genesisHash"] == genesis_hash
 
 
-async def test_world_created_for_lack_of_a_source_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
+async def test_world_created_for_lack_of_a_source_is_restored_from_its_own_bucket(buckets):
     before, harness, _, _ = await lost_world()
     genesis_hash = buckets.fill("new", before, ("", 6))
     apply(harness, NEW, **CREATE, **{"from": OLD})
@@ -118,7 +117,7 @@ async def test_world_created_for_lack_of_a_source_is_restored_from_its_own_bucke
 
 
 @pytest.mark.parametrize("error", [UNREACHABLE, DENIED])
-async def test_if_missing_create_waits_for_an_unreadable_bucket_and_rarely_asks(listings: Listings, error: str) -> None:
+async def test_if_missing_create_waits_for_an_unreadable_bucket_and_rarely_asks(listings, error):
     harness, listings.error = empty_cluster(), error
     apply_world(harness, restore=CREATE)
     await wait(harness, 600)
@@ -131,7 +130,7 @@ async def test_if_missing_create_waits_for_an_unreadable_bucket_and_rarely_asks(
 
 
 @pytest.mark.quick
-async def test_decryption_key_is_needed_only_for_a_restore_which_its_arrival_triggers(buckets: Buckets) -> None:
+async def test_decryption_key_is_needed_only_for_a_restore_which_its_arrival_triggers(buckets):
     first, second = empty_cluster(), empty_cluster()
     for harness in (first, second):
         harness.kube.remove("Secret", "backup-key")
@@ -146,7 +145,7 @@ async def test_decryption_key_is_needed_only_for_a_restore_which_its_arrival_tri
 
 
 @pytest.mark.parametrize("existing", [{"genesisHash": "ab" * 32}, {"height": 3}])
-async def test_if_missing_create_never_creates_a_world_that_is_declared_to_exist(existing: dict[str, Any]) -> None:
+async def test_if_missing_create_never_creates_a_world_that_is_declared_to_exist(existing):
     harness = empty_cluster()
     apply_world(harness, restore=CREATE | existing)
     await harness.once()
@@ -155,14 +154,14 @@ async def test_if_missing_create_never_creates_a_world_that_is_declared_to_exist
 
 
 @pytest.mark.parametrize("spec", [{}, {"restore": CREATE}])
-async def test_world_that_waits_for_a_module_reads_its_bucket_once(listings: Listings, spec: dict[str, Any]) -> None:
+async def test_world_that_waits_for_a_module_reads_its_bucket_once(listings, spec):
     harness = empty_cluster()
     apply_world(harness, genesis={"modules": [MISSING]}, **spec)
     await wait(harness, 20)
     assert (condition(harness, "Ready"), listings.count) == (("False", "InvalidGenesis"), 1)
 
 
-async def test_several_worlds_are_listed_until_the_genesis_hash_selects_one(buckets: Buckets) -> None:
+async def test_several_worlds_are_listed_until_the_genesis_hash_selects_one(buckets):
     before, harness, _, _ = await lost_world()
     wanted = buckets.fill("old", before, ("", 9))
     other = buckets.fill("old", await running(1, backup=BACKUP), ("", 2))
@@ -181,9 +180,7 @@ async def test_several_worlds_are_listed_until_the_genesis_hash_selects_one(buck
 # A World without spec.restore
 
 
-async def test_new_world_stalls_beside_a_former_world_until_it_gets_another_prefix(
-    buckets: Buckets, listings: Listings, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_new_world_stalls_beside_a_former_world_until_it_gets_another_prefix(buckets, listings, text_snapshot):
     genesis_hash, harness = await fill_with_former_world(buckets), empty_cluster()
     apply_world(harness)
     await wait(harness, 120)
@@ -200,9 +197,7 @@ async def test_new_world_stalls_beside_a_former_world_until_it_gets_another_pref
     assert harness.world["genesisHash"] != genesis_hash
 
 
-async def test_deletion_policy_delete_starts_a_new_world_without_reading_the_bucket(
-    buckets: Buckets, listings: Listings
-) -> None:
+async def test_deletion_policy_delete_starts_a_new_world_without_reading_the_bucket(buckets, listings):
     genesis_hash, harness = await fill_with_former_world(buckets), empty_cluster()
     apply_world(harness, deletionPolicy="Delete")
     await harness.settle()
@@ -210,7 +205,7 @@ async def test_deletion_policy_delete_starts_a_new_world_without_reading_the_buc
     assert (condition(harness, "Ready")[0], listings.count) == ("True", 0)
 
 
-async def test_paused_world_checks_its_bucket_when_it_is_resumed(buckets: Buckets, listings: Listings) -> None:
+async def test_paused_world_checks_its_bucket_when_it_is_resumed(buckets, listings):
     await fill_with_former_world(buckets)
     harness = empty_cluster()
     apply_world(harness, paused=True)
@@ -221,9 +216,7 @@ async def test_paused_world_checks_its_bucket_when_it_is_resumed(buckets: Bucket
     assert condition(harness, "Ready") == ("False", "FormerWorld")
 
 
-async def test_new_world_waits_for_the_secret_of_its_bucket_and_for_access(
-    buckets: Buckets, listings: Listings, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_new_world_waits_for_the_secret_of_its_bucket_and_for_access(buckets, listings, text_snapshot):
     await fill_with_former_world(buckets)
     harness = Harness()
     apply_world(harness)
@@ -236,7 +229,7 @@ async def test_new_world_waits_for_the_secret_of_its_bucket_and_for_access(
     assert_nothing_created(harness)
 
 
-async def test_new_world_starts_with_a_warning_if_the_operator_has_no_grant(text_snapshot: SnapshotAssertion) -> None:
+async def test_new_world_starts_with_a_warning_if_the_operator_has_no_grant(text_snapshot):
     harness = empty_cluster()
     apply_world(harness, {"bucket": "worlds", "endpoint": "http://127.0.0.1:1", "credentials": "WorkloadIdentity"})
     await harness.once()
@@ -267,9 +260,7 @@ async def start_without_reaching_the_bucket(listings: Listings) -> Harness:
     return harness
 
 
-async def test_unchecked_bucket_stays_visible_and_names_the_setting(
-    listings: Listings, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_unchecked_bucket_stays_visible_and_names_the_setting(listings, text_snapshot):
     harness = await start_without_reaching_the_bucket(listings)
     paused = harness.copy()
     apply_world(paused, paused=True)
@@ -292,7 +283,7 @@ async def test_unchecked_bucket_stays_visible_and_names_the_setting(
 
 
 @pytest.mark.quick
-async def test_nodes_make_the_check_that_the_operator_cannot_make(listings: Listings) -> None:
+async def test_nodes_make_the_check_that_the_operator_cannot_make(listings):
     unchecked = await start_without_reaching_the_bucket(listings)
     for found, reason in (((), "AsExpected"), (("ab" * 32,), "FormerWorld")):
         harness = unchecked.copy()
@@ -308,9 +299,7 @@ async def test_nodes_make_the_check_that_the_operator_cannot_make(listings: List
         assert all(genesis_hash in harness.message("World", "aurora", "Degraded") for genesis_hash in found)
 
 
-async def test_former_world_is_reported_when_the_bucket_returns(
-    buckets: Buckets, listings: Listings, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_former_world_is_reported_when_the_bucket_returns(buckets, listings, text_snapshot):
     former = await fill_with_former_world(buckets)
     harness = await start_without_reaching_the_bucket(listings)
     listings.error, harness.nodes.bucket_ms = "", harness.now_ms
@@ -338,8 +327,8 @@ async def test_former_world_is_reported_when_the_bucket_returns(
     ],
 )
 async def test_first_failure_names_the_helm_value_that_blocks_the_bucket(
-    listings: Listings, spec: dict[str, Any], *, settings: dict[str, Any], target_port: int | str, advice: str
-) -> None:
+    listings, spec, *, settings, target_port, advice
+):
     harness, listings.error = empty_cluster(), UNREACHABLE
     ports = [{"port": 9000, "targetPort": target_port}]
     harness.put("Service", "minio", spec={"ports": ports})
@@ -362,7 +351,7 @@ async def describe_first_failure(harness: Harness, endpoint: str, **settings: An
 @pytest.mark.parametrize(
     "endpoint", ["http://127.0.0.1:9000", "https://s3.test.localhost", "http://alias"], ids=["ip", "ingress", "alias"]
 )
-async def test_helm_value_is_named_if_the_target_port_is_unknown(listings: Listings, endpoint: str) -> None:
+async def test_helm_value_is_named_if_the_target_port_is_unknown(listings, endpoint):
     harness, listings.error = empty_cluster(), UNREACHABLE
     spec = {"externalName": "minio.storage.svc.cluster.local", "ports": [{"port": 80, "targetPort": 81}]}
     harness.put("Service", "alias", spec=spec)
@@ -370,9 +359,7 @@ async def test_helm_value_is_named_if_the_target_port_is_unknown(listings: Listi
 
 
 @pytest.mark.parametrize("exempt", ["", "127.0.0.1"])
-async def test_helm_value_is_named_for_the_proxy_of_a_bucket(
-    listings: Listings, monkeypatch: pytest.MonkeyPatch, exempt: str
-) -> None:
+async def test_helm_value_is_named_for_the_proxy_of_a_bucket(listings, monkeypatch, exempt):
     listings.error = UNREACHABLE
     monkeypatch.setenv("https_proxy", "http://user:hunter2@127.0.0.1:3128")
     monkeypatch.setenv("no_proxy", exempt)
@@ -383,15 +370,13 @@ async def test_helm_value_is_named_for_the_proxy_of_a_bucket(
 
 
 @pytest.mark.parametrize(("cause", "is_named"), [("is unreachable", True), ("issued no credentials (403)", False)])
-async def test_helm_values_are_named_for_an_unreachable_token_service(
-    listings: Listings, cause: str, *, is_named: bool
-) -> None:
+async def test_helm_values_are_named_for_an_unreachable_token_service(listings, cause, *, is_named):
     listings.error = f"WorkloadIdentityError: the token service {cause}; check it"
     message = await describe_first_failure(empty_cluster(), "https://127.0.0.1", object_store_to=({},))
     assert ("objectStorePorts" in message, "objectStoreTo" in message) == (is_named, is_named)
 
 
-async def test_bucket_that_does_not_respond_counts_as_unreachable(shorten, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bucket_that_does_not_respond_counts_as_unreachable(shorten, monkeypatch):
     shorten(bucket, "LIST_TIMEOUT_SECONDS", 0.01)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(3600, []))
     harness = empty_cluster()
@@ -420,7 +405,7 @@ async def deleted_world() -> tuple[Harness, str]:
 
 
 @pytest.mark.parametrize("is_pinned", [True, False])
-async def test_declaration_adopts_the_retained_volumes(listings: Listings, *, is_pinned: bool) -> None:
+async def test_declaration_adopts_the_retained_volumes(listings, *, is_pinned):
     harness, genesis_hash = await deleted_world()
     before = data(harness)
     apply_world(harness, restore={"genesisHash": genesis_hash} if is_pinned else CREATE)
@@ -431,7 +416,7 @@ async def test_declaration_adopts_the_retained_volumes(listings: Listings, *, is
     assert listings.count == (0 if is_pinned else 1), "without a hash, the bucket may hold the world that was meant"
 
 
-async def test_declared_adoption_completes_after_a_crash_at_any_write() -> None:
+async def test_declared_adoption_completes_after_a_crash_at_any_write():
     harness, genesis_hash = await deleted_world()
     before = data(harness)
     apply_world(harness, restore={"genesisHash": genesis_hash})
@@ -444,7 +429,7 @@ async def test_declared_adoption_completes_after_a_crash_at_any_write() -> None:
         assert twin.kube.names("PersistentVolumeClaim") == ["aurora-0"]
 
 
-async def test_retained_volumes_of_another_world_are_not_adopted(text_snapshot: SnapshotAssertion) -> None:
+async def test_retained_volumes_of_another_world_are_not_adopted(text_snapshot):
     harness, genesis_hash = await deleted_world()
     apply_world(harness, restore=CREATE | {"genesisHash": "ab" * 32})
     await harness.settle()
@@ -453,7 +438,7 @@ async def test_retained_volumes_of_another_world_are_not_adopted(text_snapshot: 
     assert harness.message("World", "aurora", "Ready") == text_snapshot
 
 
-async def test_retained_volumes_are_not_adopted_in_place_of_a_rollback() -> None:
+async def test_retained_volumes_are_not_adopted_in_place_of_a_rollback():
     harness, genesis_hash = await deleted_world()
     apply_world(harness, NEW, restore={"genesisHash": genesis_hash, "from": OLD, "height": 3})
     await harness.settle()
@@ -461,7 +446,7 @@ async def test_retained_volumes_are_not_adopted_in_place_of_a_rollback() -> None
     assert "spec.restore.height" in harness.message("World", "aurora", "Ready")
 
 
-async def test_retained_keys_without_volumes_are_adopted_once_the_bucket_has_the_blocks(buckets: Buckets) -> None:
+async def test_retained_keys_without_volumes_are_adopted_once_the_bucket_has_the_blocks(buckets):
     harness, genesis_hash = await deleted_world()
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     apply_world(harness, restore={"genesisHash": genesis_hash})
@@ -476,7 +461,7 @@ async def test_retained_keys_without_volumes_are_adopted_once_the_bucket_has_the
 # Declarations on a running World
 
 
-async def test_running_world_that_contradicts_the_genesis_hash_is_stalled(text_snapshot: SnapshotAssertion) -> None:
+async def test_running_world_that_contradicts_the_genesis_hash_is_stalled(text_snapshot):
     harness = await running(1)
     harness.apply("World", "aurora", restore={"genesisHash": "ab" * 32})
     await wait(harness, 40)
@@ -501,9 +486,7 @@ async def test_running_world_that_contradicts_the_genesis_hash_is_stalled(text_s
         ),
     ],
 )
-async def test_declaration_without_an_effect_is_reported(
-    spec: dict[str, Any], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_declaration_without_an_effect_is_reported(spec, field, text_snapshot):
     harness = await running(1)
     harness.apply("World", "aurora", **spec)
     await harness.once()
@@ -513,9 +496,7 @@ async def test_declaration_without_an_effect_is_reported(
 
 
 @pytest.mark.parametrize("is_second_loss", [False, True])
-async def test_height_of_a_completed_restore_is_effective_until_it_is_edited(
-    buckets: Buckets, *, is_second_loss: bool
-) -> None:
+async def test_height_of_a_completed_restore_is_effective_until_it_is_edited(buckets, *, is_second_loss):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     if is_second_loss:
@@ -545,7 +526,7 @@ async def failed_installation(**spec: Any) -> Harness:
 
 
 @pytest.mark.parametrize("has_volumes", [True, False])
-async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_volumes: bool) -> None:
+async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_volumes):
     harness = await failed_installation()
     before = data(harness)
     for name in [] if has_volumes else harness.kube.names("PersistentVolumeClaim"):
@@ -566,7 +547,7 @@ async def test_failed_first_installation_can_be_retried_and_loses_no_key(*, has_
     ],
     ids=lambda change: next(iter(change)),
 )
-async def test_retry_that_needs_another_genesis_is_told_so(change: dict[str, Any]) -> None:
+async def test_retry_that_needs_another_genesis_is_told_so(change):
     harness = await failed_installation()
     await harness.edit(**{"validators": {"replicas": 2}, **change})
     assert condition(harness, "Ready") == ("False", "FormerWorld")

@@ -1,7 +1,5 @@
 """The recovery point reaches the nodes without a restart, and the status reports only the blocks in the bucket."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.planning.node_config import NodeSettings
@@ -14,7 +12,7 @@ def applied_ms(harness: Harness) -> int:
 
 
 @pytest.mark.parametrize("genesis", [{}, {"rules": 5}], ids=["new", "older"])
-async def test_every_world_has_the_same_default_and_a_change_restarts_no_pod(genesis: dict[str, int]) -> None:
+async def test_every_world_has_the_same_default_and_a_change_restarts_no_pod(genesis):
     harness = await running(1, storage={"objectStore": NEW}, genesis=genesis)
     assert "recoveryPoint" not in settings(harness)
     assert applied_ms(harness) == 30_000
@@ -28,7 +26,7 @@ async def test_every_world_has_the_same_default_and_a_change_restarts_no_pod(gen
     assert harness.world["storage"]["recoveryPoint"] == "1m30s"
 
 
-async def test_status_says_how_long_the_bucket_of_a_restore_is_needed() -> None:
+async def test_status_says_how_long_the_bucket_of_a_restore_is_needed():
     harness = await running(1)
     for blocks, expected in {65: (65, "1h5m"), 0: (None, None)}.items():
         harness.nodes.bucket_needed_blocks = blocks
@@ -37,7 +35,7 @@ async def test_status_says_how_long_the_bucket_of_a_restore_is_needed() -> None:
         assert (storage.get("bucketNeededBlocks"), storage.get("bucketNeededFor")) == expected
 
 
-async def test_height_is_kept_during_an_outage_but_not_for_a_bucket_without_blocks() -> None:
+async def test_height_is_kept_during_an_outage_but_not_for_a_bucket_without_blocks():
     harness = await running(1, storage={"objectStore": NEW})
     nodes = harness.nodes
     nodes.height, nodes.bucket_height = 9, 7

@@ -1,7 +1,5 @@
 """A World that was deleted and created again must not act with the keys and the nodes of its predecessor."""
 
-from __future__ import annotations
-
 import dataclasses
 from unittest.mock import AsyncMock
 
@@ -16,9 +14,7 @@ pytestmark = pytest.mark.quick
 
 
 @pytest.mark.parametrize("is_predecessor", [True, False])
-async def test_agent_keys_use_only_the_ledger_of_their_own_world(
-    is_predecessor: bool, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_agent_keys_use_only_the_ledger_of_their_own_world(is_predecessor, monkeypatch):
     harness, connect = await running(1), AsyncMock(return_value=None)
     access = (await harness.once()).ledger
     if is_predecessor:

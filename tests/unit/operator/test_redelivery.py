@@ -1,11 +1,8 @@
 """Tests that dead letters are replayed on the World's schedule, by one coordinator at a time, and without bursts."""
 
-from __future__ import annotations
-
 import re
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import AlertsState, ReplayState
 from agentworld_operator.reconcile.redelivery import REPLAY_NOW
@@ -35,7 +32,7 @@ def edit_row(harness: Harness, **fields: object) -> None:
     harness.kube.merge("World", "aurora", {"status": {"replay": rows}})
 
 
-async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval() -> None:
+async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval():
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = 2_000  # the time of a replay may be later than the start of its reconcile
     first = harness.now_ms + 2_000
@@ -56,7 +53,7 @@ async def test_dead_letters_are_replayed_immediately_and_then_once_per_interval(
 
 
 @pytest.mark.parametrize("shown", [None, -7 * 24 * HOUR_MS, HOUR_MS])
-async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: int | None) -> None:
+async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown):
     """The status is deleted, restored from a week ago, or written by a clock an hour ahead."""
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
@@ -73,7 +70,7 @@ async def test_lost_or_wrong_status_does_not_change_the_replay_schedule(shown: i
     assert harness.world["deadLetters"] == 1
 
 
-async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
+async def test_node_that_lost_its_replay_record_is_not_replayed_early():
     harness = await with_letters(5, maxPerRun=2)
     await harness.once()
     harness.nodes.alerts["aurora-1"] = letters(3)
@@ -84,7 +81,7 @@ async def test_node_that_lost_its_replay_record_is_not_replayed_early() -> None:
 
 
 @pytest.mark.parametrize("ahead", [HOUR_MS, -HOUR_MS])
-async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead: int) -> None:
+async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead):
     harness = await with_letters(5, maxPerRun=2)
     harness.nodes.clock_ahead_ms = ahead
     await harness.passes(6)
@@ -93,7 +90,7 @@ async def test_replay_is_left_to_the_node_if_the_clocks_differ_by_an_hour(ahead:
     assert not harness.kube.read("Lease", LEASE)["spec"]["holderIdentity"], "free for the node"
 
 
-async def test_operator_does_not_replay_while_the_node_holds_the_lease() -> None:
+async def test_operator_does_not_replay_while_the_node_holds_the_lease():
     harness = await with_letters(5)
     harness.kube.merge("Lease", LEASE, {"spec": {"holderIdentity": "aurora-1", "leaseTransitions": 4}})
     await harness.settle()
@@ -104,7 +101,7 @@ async def test_operator_does_not_replay_while_the_node_holds_the_lease() -> None
     assert [command.term for command in harness.nodes.commands] == [6]
 
 
-async def test_command_from_a_stale_coordinator_is_rejected(text_snapshot: SnapshotAssertion) -> None:
+async def test_command_from_a_stale_coordinator_is_rejected(text_snapshot):
     harness = await with_letters(5, maxPerRun=2, interval="1s")
     await harness.once()
     late = harness.nodes.commands[0]
@@ -116,7 +113,7 @@ async def test_command_from_a_stale_coordinator_is_rejected(text_snapshot: Snaps
     assert harness.nodes.alerts["aurora-1"].dead == 1
 
 
-async def test_operator_does_not_replay_after_losing_the_race_for_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_operator_does_not_replay_after_losing_the_race_for_the_lease(monkeypatch):
     harness = await with_letters(5)
     patch = harness.kube.patch
 
@@ -130,7 +127,7 @@ async def test_operator_does_not_replay_after_losing_the_race_for_the_lease(monk
     assert harness.nodes.commands == []
 
 
-async def test_deleted_replay_lease_continues_with_a_higher_term() -> None:
+async def test_deleted_replay_lease_continues_with_a_higher_term():
     harness = await with_letters(0)
     harness.nodes.alerts["aurora-1"] = letters(5, term=7)
     harness.kube.remove("Lease", LEASE)
@@ -138,7 +135,7 @@ async def test_deleted_replay_lease_continues_with_a_higher_term() -> None:
     assert [command.term for command in harness.nodes.commands] == [8]
 
 
-async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(text_snapshot: SnapshotAssertion) -> None:
+async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(text_snapshot):
     harness = await with_letters(5, suspend=True)
     await harness.settle()
     assert harness.nodes.commands == []
@@ -151,7 +148,7 @@ async def test_annotation_triggers_a_replay_even_if_suspended_and_is_removed(tex
     assert event == text_snapshot
 
 
-async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unreachable_validators() -> None:
+async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unreachable_validators():
     harness = await with_letters(5, replicas=4)
     harness.nodes.alerts["aurora-2"] = AlertsState(accepted=1, pending=1)
     harness.nodes.unreachable = ["aurora-3"]
@@ -163,7 +160,7 @@ async def test_annotation_ignores_the_lease_covers_pending_alerts_and_names_unre
     assert harness.outcome.requeue_seconds == 3
 
 
-async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None:
+async def test_removed_validator_loses_its_replay_lease_and_status_row():
     harness = await with_letters(5, replicas=4, suspend=True)
     harness.nodes.alerts = {"aurora-3": letters(2)}
     await harness.settle()
@@ -173,7 +170,7 @@ async def test_removed_validator_loses_its_replay_lease_and_status_row() -> None
     assert harness.world["deadLetters"] == 0
 
 
-async def test_sixteen_validators_get_equal_replay_shares_regardless_of_backlog() -> None:
+async def test_sixteen_validators_get_equal_replay_shares_regardless_of_backlog():
     harness = await running(16)
     harness.apply("World", "aurora", replay={"interval": "5s", "maxPerRun": 2})
     harness.nodes.alerts = {f"aurora-{number}": letters(50 * (number + 1)) for number in range(16)}

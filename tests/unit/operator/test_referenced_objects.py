@@ -1,9 +1,6 @@
 """Tests that a change of a user's ConfigMap or Secret takes effect or is reported."""
 
-from __future__ import annotations
-
 import base64
-from typing import Any
 
 import pytest
 
@@ -24,7 +21,7 @@ EFFECTIVE = ("World", "aurora", "FieldsEffective")
     [{"code": CODE + b"\0\2\1x"}, {"text": TEXT.replace("counter.add", "counter.sum")}],
     ids=["code", "manifest"],
 )
-async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_deleted(change: dict[str, Any]) -> None:
+async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_deleted(change):
     harness = await running_with_module()
     await harness.once()
     put(harness, config_map(text=TEXT.replace("\n", "\r\n")))
@@ -41,13 +38,13 @@ async def test_a_changed_genesis_module_is_reported_until_its_config_map_is_dele
 
 
 @pytest.mark.parametrize(("content", "expected"), [(b"old", ()), (b"new", ("state in ConfigMap fork",))])
-def test_a_changed_initial_state_is_found(content: bytes, expected: tuple[str, ...]) -> None:
+def test_a_changed_initial_state_is_found(content, expected):
     spec = GenesisSpec(state={"configMapKeyRef": {"name": "fork", "key": "state"}})
     config_maps = {"fork": ArtifactSource("ConfigMap fork", {"state": content})}
     assert find_changed_artifacts(spec, pieces_of(b"old"), config_maps=config_maps) == expected
 
 
-async def test_the_secret_of_a_signing_key_is_followed() -> None:
+async def test_the_secret_of_a_signing_key_is_followed():
     harness = Harness()
     harness.kube.put(secret("mine", private_pem=generate().pem()))
     harness.apply("MembershipKey", "aurora-0", world="aurora", validator="aurora-0", secretRef={"name": "mine"})
@@ -57,7 +54,7 @@ async def test_the_secret_of_a_signing_key_is_followed() -> None:
     assert await harness.needs_reconcile()
 
 
-async def test_a_users_network_identity_is_used_and_follows_its_secret() -> None:
+async def test_a_users_network_identity_is_used_and_follows_its_secret():
     harness, first, replacement = Harness(), generate(), generate()
     harness.kube.put(secret("mine", identity_pem=first.pem()))
     harness.apply("Validator", "extra", world="aurora", identity={"secretRef": {"name": "mine"}})

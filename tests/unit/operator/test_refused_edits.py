@@ -1,9 +1,6 @@
 """A bad edit is refused, and the World keeps running from its last valid manifests."""
 
-from __future__ import annotations
-
 import json
-from typing import Any
 
 import pytest
 
@@ -51,9 +48,7 @@ async def assert_pod_returns(harness: Harness) -> None:
         (("MembershipKey", "aurora-0"), {"generation": 0}, "spec.generation"),
     ],
 )
-async def test_lost_pod_returns_beside_a_bad_edit_and_after_a_restart(
-    key: tuple[str, str], spec: dict[str, Any], named: str
-) -> None:
+async def test_lost_pod_returns_beside_a_bad_edit_and_after_a_restart(key, spec, named):
     harness = await running(1)
     harness.apply(*key, **spec)
     await harness.once()
@@ -65,7 +60,7 @@ async def test_lost_pod_returns_beside_a_bad_edit_and_after_a_restart(
     assert harness.condition(*key, "Stalled")[0] == harness.condition(*WORLD, "Stalled")[0] == "True"
 
 
-async def test_correction_applies_the_edits_that_were_held() -> None:
+async def test_correction_applies_the_edits_that_were_held():
     harness = await running(1)
     await harness.edit(observers={"replicas": 1}, **TYPO)
     assert "aurora-observer" not in harness.kube.names("Deployment")
@@ -75,7 +70,7 @@ async def test_correction_applies_the_edits_that_were_held() -> None:
     assert (harness.world["phase"], len(harness.events("InvalidSpec"))) == ("Ready", 1)
 
 
-async def test_template_is_applied_once_its_secret_exists() -> None:
+async def test_template_is_applied_once_its_secret_exists():
     harness = await running(1)
     await harness.edit(**MISSING_INPUT)
     assert harness.condition(*WORLD, "Degraded") == ("True", "ReferenceUnusable")
@@ -87,7 +82,7 @@ async def test_template_is_applied_once_its_secret_exists() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("mistake", [TYPO, {"validators": {"replicas": 0}}])
-async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake: dict[str, Any]) -> None:
+async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake):
     harness = await running(1)
     await harness.edit(hibernated=True, **mistake)
     assert (harness.world["phase"], harness.kube.names("Pod")) == ("Hibernated", [])
@@ -95,7 +90,7 @@ async def test_world_hibernates_and_wakes_beside_a_bad_edit(mistake: dict[str, A
     assert (harness.world["phase"], harness.world["validators"]["summary"]) == ("Invalid", "1/1")
 
 
-async def test_key_is_revoked_although_its_manifest_and_the_world_are_invalid() -> None:
+async def test_key_is_revoked_although_its_manifest_and_the_world_are_invalid():
     harness, key = await running(4), ("MembershipKey", "aurora-1")
     key_id = harness.status(*key)["activeKeyId"]
     harness.apply(*WORLD, **TYPO)
@@ -104,7 +99,7 @@ async def test_key_is_revoked_although_its_manifest_and_the_world_are_invalid() 
     assert all(key_id in node.revoked for node in harness.nodes.nodes.values())
 
 
-async def test_token_is_revoked_although_another_token_is_invalid() -> None:
+async def test_token_is_revoked_although_another_token_is_invalid():
     tokens = [{"name": name, "role": "Submit"} for name in ("leaked", "team")]
     harness = await running(1, gateway={"access": {"tokens": tokens}})
     await harness.edit(gateway={"access": {"tokens": [{"name": "team", "role": "Sumbit"}]}})
@@ -115,12 +110,12 @@ async def test_token_is_revoked_although_another_token_is_invalid() -> None:
     assert harness.condition(*WORLD, "AccessApplied") == ("False", "InvalidSpec")
 
 
-def test_refused_manifest_does_not_open_a_world() -> None:
+def test_refused_manifest_does_not_open_a_world():
     refused = {"gateway": {"access": {"anonymous": "Submit"}}, "network": {"peers": "Anyone"}}
     assert all(edit({}) == {} for edit in find_urgent_edits("World", {}, refused=refused))
 
 
-async def test_keys_rotate_on_schedule_beside_a_bad_edit() -> None:
+async def test_keys_rotate_on_schedule_beside_a_bad_edit():
     harness = await running(1)
     harness.apply("MembershipKey", "aurora-0", rotation={"interval": "48h"})
     await harness.settle()
@@ -130,7 +125,7 @@ async def test_keys_rotate_on_schedule_beside_a_bad_edit() -> None:
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-async def test_invalid_world_still_serves_its_modules_and_its_deletion_keeps_its_keys_but_not_its_record() -> None:
+async def test_invalid_world_still_serves_its_modules_and_its_deletion_keeps_its_keys_but_not_its_record():
     harness = await running(1)
     harness.apply(*WORLD, **TYPO)
     await harness.once()
@@ -142,7 +137,7 @@ async def test_invalid_world_still_serves_its_modules_and_its_deletion_keeps_its
     assert {RECORD, "aurora-0-g1"} & {*harness.kube.names("Secret")} == {"aurora-0-g1"}
 
 
-async def test_deleted_governance_key_stays_active_while_the_world_lists_it() -> None:
+async def test_deleted_governance_key_stays_active_while_the_world_lists_it():
     harness = await running(1)
     harness.apply("MembershipKey", "second", world="aurora", purpose="Governance")
     await harness.edit(governance={"keys": ["second"]})
@@ -154,7 +149,7 @@ async def test_deleted_governance_key_stays_active_while_the_world_lists_it() ->
 
 @pytest.mark.slow
 @pytest.mark.parametrize("fault", ["deleted", "damaged", "forbidden"])
-async def test_fault_of_the_record_stops_no_repair(fault: str) -> None:
+async def test_fault_of_the_record_stops_no_repair(fault):
     harness = await running(1)
     harness.lose_last_valid()
     harness.kube.forbidden = [f"apply Secret {RECORD}"] if fault == "forbidden" else []
@@ -171,7 +166,7 @@ async def test_fault_of_the_record_stops_no_repair(fault: str) -> None:
         await assert_pod_returns(harness)
 
 
-async def test_outdated_record_does_not_remove_a_validator() -> None:
+async def test_outdated_record_does_not_remove_a_validator():
     harness = await running(4)
     harness.kube.forbidden = [f"apply Secret {RECORD}"]
     harness.apply("Validator", "extra", world="aurora")
@@ -182,7 +177,7 @@ async def test_outdated_record_does_not_remove_a_validator() -> None:
     assert "extra" in harness.members
 
 
-async def test_name_conflict_of_a_new_service_stops_no_repair() -> None:
+async def test_name_conflict_of_a_new_service_stops_no_repair():
     harness = await running(1)
     harness.put("Service", "aurora-observer", spec={"ports": []})
     harness.apply(*WORLD, observers={"replicas": 1})
@@ -191,7 +186,7 @@ async def test_name_conflict_of_a_new_service_stops_no_repair() -> None:
 
 
 @pytest.mark.parametrize("cause", ["invalid", "failed"])
-async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause: str) -> None:
+async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause):
     harness = await running(1)
     leader_events = harness.events("LeaderChanged")
     if cause == "invalid":
@@ -210,7 +205,7 @@ async def test_world_that_is_not_polled_shows_no_count_and_no_leader(cause: str)
 
 
 @pytest.mark.parametrize("operator_warning", ["", "no operator is running"])
-async def test_plugin_shows_no_count_and_no_lag_of_a_world_that_is_not_polled(operator_warning: str) -> None:
+async def test_plugin_shows_no_count_and_no_lag_of_a_world_that_is_not_polled(operator_warning):
     harness = await running(1)
     await report_failure(harness.context, "default", "aurora", "a bug")
     members, pods = ([harness.kube.read(kind, "aurora-0")] for kind in ("Validator", "Pod"))
@@ -220,21 +215,21 @@ async def test_plugin_shows_no_count_and_no_lag_of_a_world_that_is_not_polled(op
     assert row.split()[:5] == ["aurora-0", "validator", "Unknown", "0", "-"]
 
 
-async def test_missing_secret_of_a_key_stops_no_repair_and_names_the_key_once() -> None:
+async def test_missing_secret_of_a_key_stops_no_repair_and_names_the_key_once():
     harness = await running(1)
     harness.apply("MembershipKey", "aurora-0", secretRef={"name": "nowhere"}, generation=2)
     await assert_pod_returns(harness)
     assert harness.message(*WORLD, "Degraded").startswith("MembershipKey aurora-0 spec.secretRef: refers to a Secret")
 
 
-async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated() -> None:
+async def test_contradictory_world_without_a_record_is_not_shown_as_hibernated():
     harness = await running(1)
     harness.lose_last_valid()
     await harness.edit(validators={"replicas": 0}, hibernated=True)
     assert harness.world["phase"] == "Invalid"
 
 
-async def test_a_key_that_a_refused_edit_lists_is_not_advised_to_be_deleted() -> None:
+async def test_a_key_that_a_refused_edit_lists_is_not_advised_to_be_deleted():
     harness = await running(1)
     harness.apply("MembershipKey", "ops", world="aurora", purpose="Governance")
     harness.apply(*WORLD, governance={"keys": ["ops"]}, **TYPO)

@@ -1,9 +1,5 @@
 """Tests that a policy which protects one of a World's objects does not stop the repair of its pods."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from agentworld_core.signing import Ed25519Signer
@@ -34,7 +30,7 @@ def use_identity(harness: Harness, validator: str, *, name: str | None) -> None:
         ("NetworkPolicy", {"network": {"networkPolicy": False}}),
     ],
 )
-async def test_a_lost_pod_returns_although_an_object_cannot_be_deleted(kind: str, edit: dict[str, Any]) -> None:
+async def test_a_lost_pod_returns_although_an_object_cannot_be_deleted(kind, edit):
     harness = await running(1, observers={"replicas": 1})
     refuse(harness, kind, "delete")
     harness.apply("World", "aurora", **edit)
@@ -49,7 +45,7 @@ async def test_a_lost_pod_returns_although_an_object_cannot_be_deleted(kind: str
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_a_lost_pod_returns_although_a_rotation_cannot_store_its_progress() -> None:
+async def test_a_lost_pod_returns_although_a_rotation_cannot_store_its_progress():
     harness = await running(4)
     refuse(harness, "Secret", "update", name="aurora-0-g2")
     harness.apply("MembershipKey", "aurora-0", generation=2)
@@ -64,7 +60,7 @@ async def test_a_lost_pod_returns_although_a_rotation_cannot_store_its_progress(
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-async def test_a_draft_that_cannot_be_stored_is_not_built_again_in_every_reconcile() -> None:
+async def test_a_draft_that_cannot_be_stored_is_not_built_again_in_every_reconcile():
     harness = await offline.running()
     refuse(harness, "ConfigMap", "create", name=offline.UNSIGNED_CONFIG_MAP)
     harness.apply("MembershipKey", "aurora-0", generation=2)
@@ -81,7 +77,7 @@ async def test_a_draft_that_cannot_be_stored_is_not_built_again_in_every_reconci
     assert harness.status("MembershipKey", "aurora-0")["activeGeneration"] == 2
 
 
-async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum_to_approve_it() -> None:
+async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum_to_approve_it():
     harness = await running(4)
     harness.kube.put(secret("mine", identity_pem=Ed25519Signer(b"i" * 32).pem()))
     refuse(harness, "Secret", "create", "update", "delete")
@@ -107,9 +103,7 @@ async def test_a_new_identity_names_its_remedy_if_a_revoked_key_leaves_no_quorum
 
 @pytest.mark.parametrize("config_map", ["aurora-genesis", "aurora-config"])
 @pytest.mark.parametrize("loses_volume", [False, True])
-async def test_the_only_validator_gets_no_empty_volume_until_it_can_know_the_reached_height(
-    config_map: str, loses_volume: bool
-) -> None:
+async def test_the_only_validator_gets_no_empty_volume_until_it_can_know_the_reached_height(config_map, loses_volume):
     harness = await running(1)
     assert config_map in harness.kube.names("ConfigMap")
     for _ in range(2):  # the first height is recorded at once
@@ -131,7 +125,7 @@ async def test_the_only_validator_gets_no_empty_volume_until_it_can_know_the_rea
         assert read_settings(harness.kube.read("ConfigMap", "aurora-config")).reached == height
 
 
-async def test_a_rotation_is_unfinished_while_the_old_private_key_cannot_be_destroyed() -> None:
+async def test_a_rotation_is_unfinished_while_the_old_private_key_cannot_be_destroyed():
     harness = await running(1)
     refuse(harness, "Secret", "update", name="aurora-0-g1")
     harness.apply("MembershipKey", "aurora-0", generation=2)
@@ -147,7 +141,7 @@ async def test_a_rotation_is_unfinished_while_the_old_private_key_cannot_be_dest
     assert harness.kube.read("Secret", "aurora-0-g1")["data"].keys() == {"key-id", "public-key"}
 
 
-async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped() -> None:
+async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped():
     harness = await running(1)
     refuse(harness, "Pod", "delete", name="aurora-0")
     harness.apply("World", "aurora", hibernated=True)
@@ -162,7 +156,7 @@ async def test_a_pod_that_cannot_be_deleted_is_not_reported_as_stopped() -> None
 
 
 @pytest.mark.parametrize(("verb", "condition"), [("update", "Degraded"), ("delete", "Progressing")])
-async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb: str, condition: str) -> None:
+async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb, condition):
     harness = await running(4)
     refuse(harness, "Pod", verb)
     if verb == "delete":
@@ -179,7 +173,7 @@ async def test_a_lost_pod_returns_although_the_other_pods_cannot_be_changed(verb
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_a_lost_pod_returns_although_an_unbound_claim_cannot_be_replaced() -> None:
+async def test_a_lost_pod_returns_although_an_unbound_claim_cannot_be_replaced():
     harness = await running(2)
     harness.kube.merge(
         "PersistentVolumeClaim", "aurora-0", {"spec": {"volumeName": None}, "status": {"phase": "Pending"}}
@@ -195,7 +189,7 @@ async def test_a_lost_pod_returns_although_an_unbound_claim_cannot_be_replaced()
     assert "rejected PersistentVolumeClaim aurora-0" in harness.message("World", "aurora", "Degraded")
 
 
-async def test_a_lost_pod_returns_if_its_identity_is_edited_to_a_missing_secret() -> None:
+async def test_a_lost_pod_returns_if_its_identity_is_edited_to_a_missing_secret():
     harness = await running(4)
     chain = list(harness.nodes.chain)
     use_identity(harness, "aurora-0", name="nowhere")

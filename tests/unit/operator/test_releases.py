@@ -53,11 +53,11 @@ async def hibernate_and_wake(harness: Harness) -> None:
     ("version", "expected"),
     [("0.6.0", False), ("", False), ("0.7.0", True), ("0.8.0.dev1+own", True), ("0.10.0", True), ("1.0.0", True)],
 )
-def test_releases_are_compared_as_numbers(version: str, expected: bool) -> None:
+def test_releases_are_compared_as_numbers(version, expected):
     assert is_supported(version) is expected
 
 
-async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
+async def test_a_world_of_the_oldest_supported_release_is_rolled():
     harness = await upgraded("0.7.0")
     await harness.settle()
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
@@ -65,7 +65,7 @@ async def test_a_world_of_the_oldest_supported_release_is_rolled() -> None:
 
 
 @pytest.mark.parametrize(("version", "is_signed"), [("0.6.0", True), ("0.1.0", False), ("", True)])
-async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version: str, is_signed: bool) -> None:
+async def test_an_unsupported_world_keeps_running_until_it_is_hibernated(version, is_signed):
     harness = await upgraded(version)
     harness.nodes.unsigned = [] if is_signed else PODS
     pods, claims, before = harness.uids(), harness.uids("PersistentVolumeClaim"), harness.world
@@ -107,7 +107,7 @@ def remove_access_files(harness: Harness) -> None:
         harness.kube.remove("Secret", f"aurora-{name}")
 
 
-async def test_an_open_world_says_that_it_is_open_and_wakes_up_closed() -> None:
+async def test_an_open_world_says_that_it_is_open_and_wakes_up_closed():
     harness = await upgraded("0.6.0", gateway={"service": {"type": "NodePort", "loadBalancerEndsTls": True}})
     remove_access_files(harness)
     await harness.settle()
@@ -122,7 +122,7 @@ async def test_an_open_world_says_that_it_is_open_and_wakes_up_closed() -> None:
     assert {(policy.clients.anonymous, policy.peers) for policy in policies} == {("None", "Members")}
 
 
-async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
+async def test_an_unsigned_status_of_a_supported_release_is_ignored():
     harness = await running(4)
     harness.nodes.unsigned = ["aurora-1"]
     await harness.once()
@@ -130,9 +130,7 @@ async def test_an_unsigned_status_of_a_supported_release_is_ignored() -> None:
     assert harness.condition("World", "aurora", "Degraded")[1] != REQUIRED
 
 
-async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_holds_nothing(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_holds_nothing(monkeypatch):
     harness = await running(4)
     answer = harness.nodes.status
 
@@ -147,7 +145,7 @@ async def test_an_unsupported_node_of_another_world_at_the_address_of_a_pod_hold
 
 
 @pytest.mark.quick
-async def test_no_new_node_starts_beside_unsupported_ones() -> None:
+async def test_no_new_node_starts_beside_unsupported_ones():
     harness = await upgraded("0.6.0")
     harness.kube.remove("Pod", "aurora-1")
     crash(harness, "aurora-0")
@@ -156,7 +154,7 @@ async def test_no_new_node_starts_beside_unsupported_ones() -> None:
     assert (harness.uids(), images(harness)) == (pods, {OLD})
 
 
-async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operator_restarts() -> None:
+async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operator_restarts():
     harness = await upgraded("0.6.0")
     pods = harness.uids()
     await harness.once()
@@ -169,7 +167,7 @@ async def test_the_release_stays_known_when_the_nodes_are_silent_and_the_operato
 
 
 @pytest.mark.parametrize(("release", "image"), [("0.6.0", OLD), ("0.7.0", NEW)])
-async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: str, image: str) -> None:
+async def test_the_rollout_does_not_start_while_the_release_is_unknown(release, image):
     harness = await upgraded(release)
     harness.nodes.unreachable = [*PODS]
     harness.kube.remove("Pod", "aurora-1")
@@ -183,7 +181,7 @@ async def test_the_rollout_does_not_start_while_the_release_is_unknown(release: 
     assert images(harness) == {image}
 
 
-async def test_network_policies_are_repaired_while_the_release_is_unknown() -> None:
+async def test_network_policies_are_repaired_while_the_release_is_unknown():
     harness = await upgraded("0.7.0")
     harness.nodes.unreachable, policies = [*PODS], [*harness.uids("NetworkPolicy")]
     harness.kube.remove("NetworkPolicy", policies[0])
@@ -192,7 +190,7 @@ async def test_network_policies_are_repaired_while_the_release_is_unknown() -> N
 
 
 @pytest.mark.parametrize("crashed", [["aurora-1"], PODS])
-async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[str]) -> None:
+async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed):
     harness = await upgraded("0.7.0")
     for name in crashed:
         crash(harness, name)
@@ -203,7 +201,7 @@ async def test_a_crashed_pod_of_a_supported_release_is_repaired(crashed: list[st
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
 
 
-async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() -> None:
+async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod():
     harness = await upgraded("0.6.0")
     await harness.once()
     terminating = harness.kube.read("Pod", "aurora-0")
@@ -222,7 +220,7 @@ async def test_a_world_that_is_woken_early_waits_for_the_last_unsupported_pod() 
 
 
 @pytest.mark.parametrize("image", [{"tag": "stable"}, {"digest": "sha256:" + "0" * 64}])
-async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image: dict[str, str]) -> None:
+async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image):
     harness = await upgraded("0.6.0", image=image)
     await harness.settle()
     assert "change or remove spec.image" in harness.message("World", "aurora", "Degraded")
@@ -234,7 +232,7 @@ async def test_a_world_that_pins_an_unsupported_image_is_told_to_change_it(image
     assert (images(harness), harness.world["phase"]) == ({NEW}, "Ready")
 
 
-async def test_an_unsupported_default_image_points_to_the_chart() -> None:
+async def test_an_unsupported_default_image_points_to_the_chart():
     harness = await upgraded("0.6.0")
     harness.image = OLD
     harness.restart()
@@ -242,7 +240,7 @@ async def test_an_unsupported_default_image_points_to_the_chart() -> None:
     assert "the Helm value node.image" in harness.message("World", "aurora", "Degraded")
 
 
-async def test_a_validator_cannot_prevent_its_revocation_by_reporting_an_unsupported_release() -> None:
+async def test_a_validator_cannot_prevent_its_revocation_by_reporting_an_unsupported_release():
     harness = await running(4)
     harness.nodes.nodes["aurora-1"].image = "forged"
     harness.nodes.releases = {"forged": "0.6.0"}

@@ -1,12 +1,9 @@
 """Tests that write access to a bucket, without a governance key, gives no control over the restored World."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.bucket.source import BucketSource
@@ -80,7 +77,7 @@ async def assert_restored_unchanged(harness: Harness, genesis: Genesis) -> None:
     assert harness.nodes.chain[-1].members == genesis.directory.members
 
 
-async def test_forged_governance_key_validator_manifest_and_directory_are_not_restored(buckets: Buckets) -> None:
+async def test_forged_governance_key_validator_manifest_and_directory_are_not_restored(buckets):
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     forged = with_key(without_private_keys(kept), GOVERNANCE, FORGED, generation=2)
@@ -93,7 +90,7 @@ async def test_forged_governance_key_validator_manifest_and_directory_are_not_re
     assert "heavy" not in harness.kube.names("Validator")
 
 
-async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one() -> None:
+async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one():
     harness = await running(1, backup=BACKUP)
     harness.apply("MembershipKey", "aurora-0", generation=2, rotation={"overlap": "1s"})
     await harness.settle()
@@ -107,7 +104,7 @@ async def test_unsigned_backup_keeps_a_requested_generation_up_to_the_listed_one
         assert listed.keys["aurora-0"].ring.asked[2] == expected, claimed
 
 
-async def test_backup_signed_by_a_validator_key_is_not_trusted(buckets: Buckets) -> None:
+async def test_backup_signed_by_a_validator_key_is_not_trusted(buckets):
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     own = kept.keys["aurora-1"].signers[1]
@@ -116,7 +113,7 @@ async def test_backup_signed_by_a_validator_key_is_not_trusted(buckets: Buckets)
     assert decrypted_backup(harness).keys[GOVERNANCE].signers.keys() == {1}
 
 
-async def test_backup_signed_for_another_world_is_not_trusted(buckets: Buckets) -> None:
+async def test_backup_signed_for_another_world_is_not_trusted(buckets):
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     governor = kept.keys[GOVERNANCE].signers[1]
@@ -128,7 +125,7 @@ async def test_backup_signed_for_another_world_is_not_trusted(buckets: Buckets) 
     assert FORGED.key_id not in decrypted_backup(harness).key_ids
 
 
-async def test_old_backup_under_a_newer_name_is_not_preferred(buckets: Buckets) -> None:
+async def test_old_backup_under_a_newer_name_is_not_preferred(buckets):
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     governor = kept.keys[GOVERNANCE].signers[1]
@@ -139,9 +136,7 @@ async def test_old_backup_under_a_newer_name_is_not_preferred(buckets: Buckets) 
     assert "gone" not in harness.kube.names("Validator")
 
 
-async def test_revocations_without_a_governance_signature_are_ignored_and_logged(
-    buckets: Buckets, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_revocations_without_a_governance_signature_are_ignored_and_logged(buckets, caplog, text_snapshot):
     before, harness, kept, genesis = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     own = kept.keys["aurora-1"].signers[1]
@@ -156,7 +151,7 @@ async def test_revocations_without_a_governance_signature_are_ignored_and_logged
     assert warning == text_snapshot
 
 
-async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> None:
+async def test_revocation_signed_by_governance_is_applied(buckets):
     before, harness, kept, _ = await lost_world(4)
     genesis_hash = buckets.fill("old", before, ("", 6))
     key_id = kept.keys["aurora-0"].ring.active_key_id
@@ -168,9 +163,7 @@ async def test_revocation_signed_by_governance_is_applied(buckets: Buckets) -> N
     assert key_id not in member_keys(harness)
 
 
-async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(
-    buckets: Buckets, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_is_refused_if_the_last_block_has_the_wrong_certificate(buckets, text_snapshot):
     before, harness, _, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     store = buckets.at("old")
@@ -199,7 +192,7 @@ async def fill_with_unsigned_backup(buckets: Buckets, before: Harness, *, manife
     return genesis_hash
 
 
-async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(buckets: Buckets) -> None:
+async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(buckets):
     before, harness, kept, genesis = await lost_world()
     heavy = manifest("Validator", "heavy", weight=1_000_000)
     await fill_with_unsigned_backup(buckets, before, manifests=[heavy])
@@ -211,7 +204,7 @@ async def test_unsigned_backup_provides_only_keys_listed_in_the_directory(bucket
     assert "heavy" not in harness.kube.names("Validator")
 
 
-async def test_standalone_validator_is_restored_with_its_weight_from_the_directory(buckets: Buckets) -> None:
+async def test_standalone_validator_is_restored_with_its_weight_from_the_directory(buckets):
     before = await running(2, backup=BACKUP)
     before.apply("Validator", "extra", world="aurora", weight=2)
     await before.settle()
@@ -233,7 +226,7 @@ async def planned(buckets: Buckets, genesis_hash: str) -> RestorePlan:
     return await plan_restore(place, [], height=None, identity=str(PERSON), now_ms=0)
 
 
-async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) -> None:
+async def test_restore_plan_ignores_a_forged_world_manifest(buckets):
     before, _, kept, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     evil = {"image": {"repository": "evil"}, "backup": {"recipients": [str(type(PERSON).generate().to_public())]}}
@@ -248,9 +241,7 @@ async def test_restore_plan_ignores_a_forged_world_manifest(buckets: Buckets) ->
     assert found.warnings == ()
 
 
-async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(
-    buckets: Buckets, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed(buckets, text_snapshot):
     before, _, kept, genesis = await lost_world()
     genesis_hash = await fill_with_unsigned_backup(
         buckets, before, manifests=[manifest("Validator", "heavy", weight=900)]
@@ -266,9 +257,7 @@ async def test_restore_plan_is_derived_from_the_directory_if_no_backup_is_signed
     assert found.warnings[0] == text_snapshot
 
 
-async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(
-    buckets: Buckets, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_other_world_with_the_same_name_is_restored_only_if_no_genesis_hash_is_pinned(buckets, text_snapshot):
     before, harness, _, genesis = await lost_world()
     other = await running(2, backup=BACKUP, storage={"snapshotInterval": 7})
     theirs = buckets.fill("old", other, ("", 6))

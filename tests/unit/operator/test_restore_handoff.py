@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.handoff import RestoreHandoff
 from agentworld_core.manifests.fields import read_spec
@@ -46,7 +45,7 @@ async def restored(replicas: int = 2, *, height: int = 411) -> tuple[Harness, Re
     return after, found
 
 
-async def test_world_is_restored_with_its_genesis_and_keys() -> None:
+async def test_world_is_restored_with_its_genesis_and_keys():
     harness, found = await restored()
     harness.apply("World", "aurora", validators={"replicas": 2}, storage=STORE, backup=BACKUP)
     await harness.once()
@@ -64,7 +63,7 @@ async def test_world_is_restored_with_its_genesis_and_keys() -> None:
     assert kept.identities["aurora-1"].seed == found.kept.identities["aurora-1"].seed
 
 
-async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_one() -> None:
+async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_one():
     harness, _ = await restored()
     old, new = STORE["objectStore"], {**STORE["objectStore"], "prefix": "since-411"}
     restore = {"from": old, "height": 411}
@@ -74,7 +73,7 @@ async def test_point_in_time_restore_reads_the_old_prefix_and_writes_to_a_new_on
     assert (told["restored"], told["storage"]["objectStore"]) == (restore, new)
 
 
-async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
+async def test_rehearsal_reads_the_original_bucket_and_writes_to_none():
     harness, found = await restored()
     past = RestoreSpec(from_=read_spec(ObjectStoreSpec, STORE["objectStore"]), height=411)
     harness.kube.remove("Secret", "aurora-restored")
@@ -86,7 +85,7 @@ async def test_rehearsal_reads_the_original_bucket_and_writes_to_none() -> None:
     assert "objectStore" not in told
 
 
-async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot: SnapshotAssertion) -> None:
+async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot):
     harness, _ = await restored()
     harness.apply("World", "aurora", validators={"replicas": 2})
     await harness.once()
@@ -97,7 +96,7 @@ async def test_restore_without_a_bucket_reports_the_missing_field(text_snapshot:
 
 @pytest.mark.parametrize("before", [True, False])
 @pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
-async def test_restore_completes_after_a_crash_at_any_write(*, before: bool, stride: int) -> None:
+async def test_restore_completes_after_a_crash_at_any_write(*, before, stride):
     calm, found = await restored(4)
     calm.apply("World", "aurora", validators={"replicas": 4}, storage=STORE, backup=BACKUP)
     number, more = int(before), True
@@ -113,9 +112,7 @@ async def test_restore_completes_after_a_crash_at_any_write(*, before: bool, str
         assert "aurora-restored" not in harness.kube.names("Secret")
 
 
-async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started(text_snapshot):
     _, found = await restored()
     harness = await running(1)
     hand_over(harness, found)
@@ -125,7 +122,7 @@ async def test_restore_secret_is_reported_as_too_late_if_a_new_world_has_started
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_membership_is_not_reconciled_until_the_nodes_have_restored_the_blocks() -> None:
+async def test_membership_is_not_reconciled_until_the_nodes_have_restored_the_blocks():
     """The nodes start from the genesis, whose membership directory has since been superseded."""
     before = await rotated(2)
     before.now_ms += 90_000_000  # Let the overlap pass, so that the old key is retired.

@@ -1,8 +1,5 @@
 """A restore starts every member, because the restored nodes wait for all of them. It then scales as usual."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -38,7 +35,7 @@ async def start_members(harness: Harness) -> None:
     harness.nodes.slow_sync = []
 
 
-async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch):
     before, harness, _, _ = await lost_world(4)
     Buckets(monkeypatch).fill("old", before, ("", 6))
     harness.nodes.chain = [*before.nodes.chain]
@@ -51,7 +48,7 @@ async def test_members_beyond_the_replicas_start_and_then_leave(monkeypatch: pyt
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypatch):
     before, harness, _, _ = await lost_world(4)
     before.apply("Validator", "aurora-3", roles=["validator", "storage", "gateway"])
     await before.settle()
@@ -62,9 +59,7 @@ async def test_replicas_that_are_lowered_after_the_plan_lose_no_member(monkeypat
     assert "gateway" in harness.kube.read("Validator", "aurora-3")["spec"]["roles"]
 
 
-async def test_a_local_restore_starts_the_members_beyond_the_replicas(
-    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_a_local_restore_starts_the_members_beyond_the_replicas(monkeypatch, tmp_path):
     plan = await Backup(monkeypatch, await running(4, backup=BACKUP)).plan(world(3))
     location = read_spec(ObjectStoreSpec, OLD)
     resumed = local_restore.build_resumed_manifests(plan, [("test", world(3))], location=location, has_height=False)

@@ -1,7 +1,5 @@
 """A restore is planned only if the world can commit blocks and be governed, and the remedies for a refusal work."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
@@ -69,27 +67,27 @@ def world(replicas: int = 2, **spec: Any) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("name", ["aurora-0", GOVERNANCE])
-async def test_a_revoked_key_does_not_count(backup: Backup, name: str) -> None:
+async def test_a_revoked_key_does_not_count(backup, name):
     key_id = backup.keys.keys[name].ring.active_key_id
     statement = dataclasses.replace(sample(Revocation), world_id="aurora", key_id=key_id, signatures=())
     backup.store.put(f"{backup.genesis_hash}/revocations/{key_id}", encode(add_signature(statement, backup.governor)))
     await backup.assert_needs_new_keys("revoked")
 
 
-async def test_new_keys_continue_without_the_members_that_the_manifests_omit(backup: Backup) -> None:
+async def test_new_keys_continue_without_the_members_that_the_manifests_omit(backup):
     assert (await backup.plan(world(1))).build_handoff().members == ("aurora-0", "aurora-1")
     plan = await backup.plan(world(1), new_keys=True)
     assert ([member.member_id for member in plan.rekey.document.members], plan.members) == (["aurora-0"], [])
 
 
-async def test_a_quorum_needs_voting_validators_and_network_identities(backup: Backup) -> None:
+async def test_a_quorum_needs_voting_validators_and_network_identities(backup):
     without_vote = manifest("Validator", "aurora-1", roles=["storage"])
     await backup.assert_needs_new_keys("aurora-1 .not a voting validator", world(), without_vote)
     backup.replace_keys(dataclasses.replace(backup.keys, identities={}))
     await backup.assert_needs_new_keys("network identity")
 
 
-async def test_a_missing_governance_key_must_be_supplied_or_declared_offline(backup: Backup) -> None:
+async def test_a_missing_governance_key_must_be_supplied_or_declared_offline(backup):
     others = {name: key for name, key in backup.keys.keys.items() if name != GOVERNANCE}
     backup.replace_keys(dataclasses.replace(backup.keys, keys=others))
     public_key = backup.governor.public_key.hex()
@@ -100,7 +98,7 @@ async def test_a_missing_governance_key_must_be_supplied_or_declared_offline(bac
     assert offline.keys.keys[GOVERNANCE].ring.active.key_id == backup.governor.key_id
 
 
-async def test_a_copy_of_the_keys_replaces_lost_key_backups(backup: Backup) -> None:
+async def test_a_copy_of_the_keys_replaces_lost_key_backups(backup):
     backup.replace_keys()
     with pytest.raises(AgentWorldError, match="--keys"):
         await backup.plan()
@@ -108,13 +106,13 @@ async def test_a_copy_of_the_keys_replaces_lost_key_backups(backup: Backup) -> N
     assert (await backup.plan(world(), key_copy=copy)).keys.key_ids == copy.key_ids
 
 
-async def test_manifests_that_cannot_run_this_world_are_refused(backup: Backup) -> None:
+async def test_manifests_that_cannot_run_this_world_are_refused(backup):
     for field, value in {"worldId": "other", "join": {}, "governance": {"keys": ["one", "two"]}}.items():
         with pytest.raises(AgentWorldError, match=f"spec.{field}"):
             await backup.plan(world(**{field: value}))
 
 
-async def test_only_the_users_own_manifest_keeps_the_world_stopped(backup: Backup) -> None:
+async def test_only_the_users_own_manifest_keeps_the_world_stopped(backup):
     stopped = [world(hibernated=True), manifest("Validator", "aurora-0", suspend=True)]
     backup.replace_keys(dataclasses.replace(backup.keys, manifests=stopped))
     topology = (await backup.plan()).topology
@@ -124,7 +122,7 @@ async def test_only_the_users_own_manifest_keeps_the_world_stopped(backup: Backu
     assert "spec.hibernated" in plan.warnings[0]
 
 
-async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup: Backup) -> None:
+async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup):
     backup.replace_keys(dataclasses.replace(backup.keys, manifests=[world(storage={"objectStore": OLD})]))
     replica, forwarded = "http://replica:9000", "http://127.0.0.1:9000"
     for height, read, expected in ((4, replica, replica), (6, replica, replica), (4, forwarded, OLD["endpoint"])):
@@ -136,7 +134,7 @@ async def test_a_rollback_reads_a_replica_but_not_a_forwarded_port(backup: Backu
 
 
 @pytest.mark.slow
-async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_party_gets_only_its_own_members_with_and_without_a_manifest(monkeypatch):
     others = [Ed25519Signer(bytes([key.seed[0] + 10]) * 32) for key in test_party.GOVERNANCE.values()]
     backup = Backup(monkeypatch, await test_party.running_party(backup=BACKUP), others=others)
     for manifests in ((), backup.keys.manifests):
@@ -160,7 +158,7 @@ async def restore_in_cluster(backup: Backup, *, epoch: int, **spec: Any) -> Harn
 
 
 @pytest.mark.slow
-async def test_a_replaced_governance_key_hands_over_again_after_a_rollback(backup: Backup) -> None:
+async def test_a_replaced_governance_key_hands_over_again_after_a_rollback(backup):
     original, governance = backup.original, {"keys": ["successor"]}
     original.now_ms += 1000
     original.apply("MembershipKey", "successor", world="aurora", purpose="Governance")
@@ -171,7 +169,7 @@ async def test_a_replaced_governance_key_hands_over_again_after_a_rollback(backu
 
 
 @pytest.mark.slow
-async def test_an_outdated_key_backup_does_not_bring_back_a_retired_key(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_outdated_key_backup_does_not_bring_back_a_retired_key(monkeypatch):
     original = await running(4, backup=BACKUP)
     outdated = decrypted_backup(original)
     original.kube.merge("MembershipKey", "aurora-1", {"spec": {"generation": 2}})

@@ -1,14 +1,10 @@
 """Tests that a World with ``spec.restore`` starts from the backup in a bucket, or does not start at all."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import dataclasses
-from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import ObjectStore
 from agentworld_client.keys import generate
@@ -43,7 +39,7 @@ def buckets(monkeypatch: pytest.MonkeyPatch) -> Buckets:
     return Buckets(monkeypatch)
 
 
-async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
+async def test_world_is_restored_from_its_own_bucket(buckets):
     before, harness, kept, genesis = await lost_world()
     buckets.fill("old", before, ("", 6))
     apply(harness, identityRef=IDENTITY)
@@ -59,9 +55,7 @@ async def test_world_is_restored_from_its_own_bucket(buckets: Buckets) -> None:
 
 
 @pytest.mark.quick
-async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(
-    buckets: Buckets, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(buckets, monkeypatch):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 8))
     monkeypatch.setattr(restore_point, "find_ragged_end", lambda _: asyncio.sleep(0, (6, ("block 7 is incomplete",))))
@@ -72,9 +66,7 @@ async def test_copy_of_a_live_bucket_is_restored_only_into_another_prefix(
     assert settings(harness)["restored"]["height"] == 6
 
 
-async def test_restore_times_out_if_the_bucket_does_not_respond(
-    buckets: Buckets, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_times_out_if_the_bucket_does_not_respond(buckets, monkeypatch, text_snapshot):
     _, harness, _, _ = await lost_world()
     monkeypatch.setattr(bucket, "RESTORE_TIMEOUT_SECONDS", 0.1)
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.sleep(5, []))
@@ -82,7 +74,7 @@ async def test_restore_times_out_if_the_bucket_does_not_respond(
     assert mentioning(await refusal(harness), "spec.storage.objectStore", "0.1 s") == text_snapshot
 
 
-async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> None:
+async def test_invalid_manifest_in_the_backup_is_reported(buckets):
     before, harness, kept, _ = await lost_world()
     genesis_hash = buckets.fill("old", before, ("", 6))
     later = {**kept.manifests[0], "kind": "Validator", "metadata": {"name": "later"}, "spec": {"weight": "heavy"}}
@@ -92,7 +84,7 @@ async def test_invalid_manifest_in_the_backup_is_reported(buckets: Buckets) -> N
     assert "Validator later" in await refusal(harness)
 
 
-async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Buckets) -> None:
+async def test_spec_restore_is_ignored_once_the_world_has_started(buckets):
     harness = await running(1)
     apply(harness, None, **{"from": OLD, "height": 3})
     await harness.settle()
@@ -100,7 +92,7 @@ async def test_spec_restore_is_ignored_once_the_world_has_started(buckets: Bucke
     assert "restored" not in settings(harness)
 
 
-async def test_restore_source_and_height_stay_in_the_node_settings(buckets: Buckets) -> None:
+async def test_restore_source_and_height_stay_in_the_node_settings(buckets):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     apply(harness, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
@@ -114,7 +106,7 @@ async def test_restore_source_and_height_stay_in_the_node_settings(buckets: Buck
     assert settings(harness)["restored"] == told, "a node that starts later must not take block 7"
 
 
-async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(buckets: Buckets) -> None:
+async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(buckets):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 6), ("later", 8))
@@ -123,7 +115,7 @@ async def test_second_restore_continues_from_the_blocks_in_the_new_bucket(bucket
     assert harness.kube.read("ConfigMap", "aurora-genesis")["metadata"]["annotations"]["agentworld.dev/reached"] == "8"
 
 
-async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets: Buckets) -> None:
+async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_bucket(buckets):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5))
@@ -133,9 +125,7 @@ async def test_restore_accepts_a_partial_copy_of_the_same_history_in_the_new_buc
 
 
 @pytest.mark.parametrize("last", [7, 9])
-async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
-    buckets: Buckets, last: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(buckets, last, text_snapshot):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     buckets.fill("new", before, ("", 5), ("other", last))
@@ -157,13 +147,7 @@ async def test_restore_is_refused_if_the_new_bucket_has_a_diverging_history(
         pytest.param(OLD, {"identityRef": {"name": "other"}}, "spec.restore.identityRef", id="wrong_identity"),
     ],
 )
-async def test_impossible_restore_is_refused_with_an_explanation(
-    buckets: Buckets,
-    store: dict[str, Any] | None,
-    restore: dict[str, Any],
-    field: str,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_impossible_restore_is_refused_with_an_explanation(buckets, store, restore, field, text_snapshot):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 9))
     put_secret(harness, "other", {"key.txt": str(type(PERSON).generate())})
@@ -172,9 +156,7 @@ async def test_impossible_restore_is_refused_with_an_explanation(
 
 
 @pytest.mark.quick
-async def test_restore_proceeds_once_the_bucket_secret_exists(
-    buckets: Buckets, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_proceeds_once_the_bucket_secret_exists(buckets, text_snapshot):
     before, harness, _, genesis = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.kube.remove("Secret", "s3")
@@ -185,9 +167,7 @@ async def test_restore_proceeds_once_the_bucket_secret_exists(
     assert read_genesis(harness.kube.read("ConfigMap", "aurora-genesis")) == genesis
 
 
-async def test_restore_is_refused_if_other_keys_were_already_generated(
-    buckets: Buckets, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_restore_is_refused_if_other_keys_were_already_generated(buckets, text_snapshot):
     before, harness, _, _ = await lost_world()
     buckets.fill("old", before, ("", 6))
     harness.apply("World", "aurora", validators={"replicas": 2}, genesis={"modules": [MISSING]})
@@ -201,7 +181,7 @@ PRIVATE = generate()
 MISSING = {"moduleId": "counter", "version": "1.0.0", "artifact": {"blob": "ab" * 32}}
 
 
-async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets: Buckets) -> None:
+async def test_standalone_validators_are_restored_with_their_identity_secrets(buckets):
     before = await running(2, backup=BACKUP)
     put_secret(before, "extra-net", {"identity.pem": PRIVATE.pem().decode()})
     before.apply("Validator", "extra", world="aurora", weight=2, identity={"secretRef": {"name": "extra-net"}})
@@ -219,7 +199,7 @@ async def test_standalone_validators_are_restored_with_their_identity_secrets(bu
 
 
 @pytest.mark.parametrize("before", [True, False])
-async def test_restore_completes_after_an_operator_crash(buckets: Buckets, *, before: bool) -> None:
+async def test_restore_completes_after_an_operator_crash(buckets, *, before):
     lost, calm, _, genesis = await lost_world(4)
     buckets.fill("old", lost, ("", 9))
     apply(calm, NEW, identityRef=IDENTITY, height=6, **{"from": OLD})
@@ -243,7 +223,7 @@ def apply_rekey(harness: Harness) -> None:
     harness.nodes.height += 1
 
 
-async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -> None:
+async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets):
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     governor = kept.keys["aurora-governance"].signers[1]
@@ -270,7 +250,7 @@ async def test_validators_are_rekeyed_if_their_keys_are_lost(buckets: Buckets) -
 
 
 @pytest.mark.quick
-async def test_user_provided_governance_key_signs_the_rekey_automatically(buckets: Buckets) -> None:
+async def test_user_provided_governance_key_signs_the_rekey_automatically(buckets):
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     put_secret(harness, "mine", {"private.pem": kept.keys["aurora-governance"].signers[1].pem().decode()})
@@ -286,7 +266,7 @@ async def test_user_provided_governance_key_signs_the_rekey_automatically(bucket
     assert "aurora-restored" not in harness.kube.names("Secret")
 
 
-async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets: Buckets) -> None:
+async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets):
     lost, harness, kept, _ = await lost_world()
     buckets.fill("old", lost, ("", 6))
     apply(harness, newKeys=True, identityRef=IDENTITY)
@@ -296,9 +276,7 @@ async def test_new_keys_option_keeps_the_keys_that_the_backup_has(buckets: Bucke
 
 
 @pytest.mark.long
-async def test_default_timeout_of_a_restore_is_reported_before_the_reconcile_is_cancelled(
-    buckets: Buckets, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_default_timeout_of_a_restore_is_reported_before_the_reconcile_is_cancelled(buckets, monkeypatch):
     _, harness, _, _ = await lost_world()
     monkeypatch.setattr(ObjectStore, "folders", lambda _: asyncio.Event().wait())
     apply(harness, identityRef=IDENTITY)

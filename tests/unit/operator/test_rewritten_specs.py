@@ -1,7 +1,5 @@
 """Tests with admission that rewrites the specs of pods, Deployments and claims."""
 
-from __future__ import annotations
-
 import copy
 
 import pytest
@@ -9,7 +7,7 @@ import pytest
 from agentworld_core.manifests.resources import Metadata
 from agentworld_operator.plan.canary import canary_pod
 from agentworld_operator.plan.pod_state import main_container
-from agentworld_operator.resources.objects import REQUESTED_IMAGE, TEMPLATE_HASH, Object, annotation
+from agentworld_operator.resources.objects import REQUESTED_IMAGE, TEMPLATE_HASH, annotation
 from tests.unit.operator.harness import Harness, running
 
 pytestmark = pytest.mark.quick
@@ -43,7 +41,7 @@ async def reconcile_without_a_turn(harness: Harness) -> None:
         ("mirror.example/x@sha256:00", {"spec": {"image": {"tag": "3"}}}),
     ],
 )
-async def test_default_image_waits_for_a_turn_and_an_edit_does_not(image: str, edit: Object) -> None:
+async def test_default_image_waits_for_a_turn_and_an_edit_does_not(image, edit):
     harness = await running(1)
     rewrite_images(harness, image)
     before = hashes(harness)
@@ -56,7 +54,7 @@ async def test_default_image_waits_for_a_turn_and_an_edit_does_not(image: str, e
     assert not hashes(harness) & before
 
 
-async def test_unbound_claim_is_kept_if_admission_has_changed_its_size() -> None:
+async def test_unbound_claim_is_kept_if_admission_has_changed_its_size():
     harness = await running(1)
     change = {"spec": {"resources": {"requests": {"storage": "500Gi"}}}, "status": {"phase": "Pending"}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", change)
@@ -64,7 +62,7 @@ async def test_unbound_claim_is_kept_if_admission_has_changed_its_size() -> None
     assert harness.kube.names("PersistentVolumeClaim") == ["aurora-0"]
 
 
-async def test_canary_does_not_request_the_amount_that_admission_has_removed() -> None:
+async def test_canary_does_not_request_the_amount_that_admission_has_removed():
     harness = await running(1)
     desired = harness.kube.read("Pod", "aurora-0")
     admitted = copy.deepcopy(desired)

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.ids import peer_id_of
 from agentworld_core.signing import Ed25519Signer
@@ -85,7 +84,7 @@ def gateway(harness: Harness) -> str:
     return str(harness.kube.read("Pod", "aurora-gateway-0")["spec"]["containers"][0]["image"])
 
 
-async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last() -> None:
+async def test_rollout_replaces_validators_one_at_a_time_and_the_leader_last():
     harness = await running(4)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "aurora-1"}})
     harness.apply("World", "aurora", image={"tag": "2"})
@@ -108,7 +107,7 @@ EDITS: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("edit", EDITS.values(), ids=EDITS)
-async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -> None:
+async def test_each_kind_of_edit_replaces_the_validators(edit):
     harness = await running(1)
     harness.apply("World", "aurora", **edit)
     watch = await RolloutRecorder(harness).settle()
@@ -116,7 +115,7 @@ async def test_each_kind_of_edit_replaces_the_validators(edit: dict[str, Any]) -
     assert progress(harness) == ("False", "AsExpected")
 
 
-async def test_user_provided_identity_replaces_only_that_validator() -> None:
+async def test_user_provided_identity_replaces_only_that_validator():
     harness = await running(4)
     mine = Ed25519Signer(b"i" * 32)
     harness.kube.put(secret("mine", identity_pem=mine.pem()))
@@ -128,7 +127,7 @@ async def test_user_provided_identity_replaces_only_that_validator() -> None:
     assert progress(harness) == ("False", "AsExpected")
 
 
-async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_snapshot: SnapshotAssertion) -> None:
+async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_snapshot):
     harness = await running(4)
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
@@ -143,7 +142,7 @@ async def test_bad_image_stops_at_the_gateway_and_replaces_no_validator(text_sna
     assert (watch.fewest, images(harness).count("node:3"), gateway(harness)) == (3, 1, "node:3")
 
 
-async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
+async def test_validators_wait_until_the_gateway_has_been_replaced():
     harness = await running(4)
     generation = harness.kube.read("Deployment", "aurora-gateway")["metadata"]["generation"]
     harness.kube.merge("Deployment", "aurora-gateway", {"status": {"observedGeneration": generation}})
@@ -153,7 +152,7 @@ async def test_validators_wait_until_the_gateway_has_been_replaced() -> None:
     assert images(harness) == ["node:1"] * 4
 
 
-async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
+async def test_no_validator_is_replaced_while_all_are_unreachable():
     harness = await running(4)
     harness.nodes.unreachable = list(harness.nodes.nodes)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -164,7 +163,7 @@ async def test_no_validator_is_replaced_while_all_are_unreachable() -> None:
 
 
 @pytest.mark.parametrize("is_refused", [False, True], ids=["unready", "rejected"])
-async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused: bool) -> None:
+async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused):
     harness = await running(4)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     harness.kube.forbidden = ["create Pod aurora-1"] if is_refused else []
@@ -182,7 +181,7 @@ async def test_rollout_pauses_while_a_new_pod_is_unready_or_rejected(is_refused:
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 3])
-async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) -> None:
+async def test_world_without_fault_tolerance_is_still_rolled_out(replicas):
     harness = await running(replicas)
     harness.apply("World", "aurora", image={"tag": "2"})
     watch = await RolloutRecorder(harness).settle()
@@ -190,7 +189,7 @@ async def test_world_without_fault_tolerance_is_still_rolled_out(replicas: int) 
 
 
 @pytest.mark.parametrize("seed", range(4))
-async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> None:
+async def test_stale_lists_never_take_two_validators_down_at_once(seed):
     harness = await running(4)
     late = harness.make_lists_stale(random.Random(seed))
     harness.apply("World", "aurora", image={"tag": "2"})
@@ -202,7 +201,7 @@ async def test_stale_lists_never_take_two_validators_down_at_once(seed: int) -> 
 
 @pytest.mark.parametrize("before", [True, False])
 @pytest.mark.parametrize("stride", [6, pytest.param(2, marks=pytest.mark.long)])
-async def test_rollout_completes_after_a_crash_at_any_write(before: bool, stride: int) -> None:
+async def test_rollout_completes_after_a_crash_at_any_write(before, stride):
     world = await running(2, gateway={"replicas": 0})
     number, more = int(before), True
     while more:
@@ -216,7 +215,7 @@ async def test_rollout_completes_after_a_crash_at_any_write(before: bool, stride
         number += stride
 
 
-async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(text_snapshot: SnapshotAssertion) -> None:
+async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(text_snapshot):
     harness = await running(1)
     protected = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", protected)
@@ -227,7 +226,7 @@ async def test_only_validator_is_not_replaced_while_its_claim_is_terminating(tex
     assert mentioning(harness.message("World", "aurora", "Progressing"), "aurora-0") == text_snapshot
 
 
-async def test_only_validator_is_not_replaced_if_its_claim_is_gone(text_snapshot: SnapshotAssertion) -> None:
+async def test_only_validator_is_not_replaced_if_its_claim_is_gone(text_snapshot):
     harness = await running(1)
     harness.kube.remove("PersistentVolumeClaim", "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -235,7 +234,7 @@ async def test_only_validator_is_not_replaced_if_its_claim_is_gone(text_snapshot
     assert harness.message("World", "aurora", "Progressing") == text_snapshot
 
 
-async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot: SnapshotAssertion) -> None:
+async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot):
     harness = await running(4)
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -255,9 +254,7 @@ async def test_no_validator_is_replaced_if_the_canary_is_rejected(text_snapshot:
     ],
     ids=["pause", "on_delete", "window"],
 )
-async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
-    strategy: dict[str, Any], says: str, free: dict[str, Any], text_snapshot: SnapshotAssertion
-) -> None:
+async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(strategy, says, free, text_snapshot):
     harness = await running(2)
     harness.apply("World", "aurora", image={"tag": "2"}, updateStrategy=strategy)
     watch = await RolloutRecorder(harness).settle()
@@ -275,7 +272,7 @@ async def test_update_strategy_holds_the_rollout_and_the_status_explains_it(
     assert (images(harness), gateway(harness), watch.fewest) == (["node:2"] * 2, "node:2", 1)
 
 
-async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> None:
+async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused():
     harness = Harness()
     harness.nodes.bad_images = ["node:typo"]
     await harness.edit(image={"tag": "typo"}, updateStrategy={"pause": True})
@@ -284,7 +281,7 @@ async def test_failed_pods_are_replaced_even_while_the_rollout_is_paused() -> No
     assert (gateway(harness), progress(harness)[1]) == ("node:2", "AsExpected")
 
 
-async def test_new_default_image_waits_for_a_rollout_slot() -> None:
+async def test_new_default_image_waits_for_a_rollout_slot():
     harness = await running(2)
     upgrade_without_a_free_slot(harness)
     watch = await RolloutRecorder(harness).settle()
@@ -297,30 +294,28 @@ async def test_new_default_image_waits_for_a_rollout_slot() -> None:
     assert harness.context.turns.taken == ["default/a", "default/c"], "the next World may begin"
 
 
-async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_not_validators() -> None:
+async def test_on_delete_strategy_updates_gateways_to_a_new_default_image_but_not_validators():
     harness = await running(1, updateStrategy={"type": "OnDelete"})
     upgrade(harness, "node:2")
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), harness.context.turns.taken) == ([], "node:2", [])
 
 
-async def test_spec_edit_does_not_wait_for_a_rollout_slot() -> None:
+async def test_spec_edit_does_not_wait_for_a_rollout_slot():
     harness = await running(1)
     upgrade_without_a_free_slot(harness)
     await harness.edit(mempool={"maxActions": 5000})
     assert (images(harness), gateway(harness)) == (["node:2"], "node:2")
 
 
-async def test_world_with_a_pinned_image_ignores_a_new_default_image() -> None:
+async def test_world_with_a_pinned_image_ignores_a_new_default_image():
     harness = await running(1, image={"repository": "node", "tag": "1"})
     upgrade(harness, "node:2")
     watch = await RolloutRecorder(harness).settle()
     assert (watch.replaced, gateway(harness), progress(harness)) == ([], "node:1", ("False", "AsExpected"))
 
 
-async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edit(monkeypatch):
     harness = await running(1)
     monkeypatch.setattr("agentworld_operator.plan.pods.DRAIN_SECONDS", 7)
     upgrade(harness)
@@ -333,7 +328,7 @@ async def test_gateway_changes_of_a_new_operator_are_deferred_until_the_next_edi
     assert {"name": "AGENTWORLD_DRAIN_SECONDS", "value": "7"} in env
 
 
-async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> None:
+async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container():
     """Service meshes inject their container into pods, and some put it before the node's."""
     harness = await running(1)
     harness.kube.read("Pod", "aurora-0")["spec"]["containers"].insert(0, {"name": "proxy", "image": "mesh:7"})
@@ -344,8 +339,8 @@ async def test_sidecar_listed_first_is_not_mistaken_for_the_node_container() -> 
 
 @pytest.mark.parametrize(("replicas", "waits"), [(4, True), (7, False)])
 async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_all_others(
-    *, replicas: int, waits: bool, text_snapshot: SnapshotAssertion
-) -> None:
+    *, replicas, waits, text_snapshot
+):
     harness = await running(replicas)
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
@@ -362,7 +357,7 @@ async def test_suspended_validator_blocks_the_rollout_only_if_the_quorum_needs_a
     assert progress(harness) == ("False", "AsExpected")
 
 
-async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot() -> None:
+async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot():
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-3", {"spec": {"suspend": True}})
     await harness.settle()
@@ -373,9 +368,7 @@ async def test_rollout_blocked_by_a_suspended_validator_releases_its_slot() -> N
     assert all(harness.context.turns.take(name, now_ms=harness.now_ms) for name in "abc")
 
 
-async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_rollout_waits_until_the_replaced_validators_are_connected_to_each_other(text_snapshot):
     harness = await running(4)
     harness.nodes.disconnected_pairs = [{"aurora-1", "aurora-2"}]
     harness.apply("World", "aurora", validators={"template": {"podAnnotations": {"edited": "yes"}}})
@@ -394,7 +387,7 @@ def cordon(harness: Harness, *names: str) -> None:
 
 
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, text_snapshot: SnapshotAssertion) -> None:
+async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas, text_snapshot):
     harness = await running(replicas)
     cordon(harness, "aurora-0")
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
@@ -410,9 +403,7 @@ async def test_validator_on_a_cordoned_machine_is_not_replaced(replicas: int, te
 
 
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_bad_image_replaces_no_validator_even_without_a_gateway(
-    replicas: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_bad_image_replaces_no_validator_even_without_a_gateway(replicas, text_snapshot):
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.apply("World", "aurora", image={"tag": "2"})
@@ -426,9 +417,7 @@ async def test_bad_image_replaces_no_validator_even_without_a_gateway(
 
 
 @pytest.mark.parametrize("replicas", [1, 4])
-async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(
-    replicas: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_replaced(replicas, text_snapshot):
     harness = await running(replicas, gateway={"replicas": 0})
     harness.nodes.bad_images = ["node:2"]
     harness.kube.forbidden = [f"create Pod {name}.canary" for name in NAMES]
@@ -446,7 +435,7 @@ async def test_without_quota_for_a_canary_no_validator_needed_for_the_quorum_is_
     assert progress(harness)[1] == "AsExpected"
 
 
-async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapshot: SnapshotAssertion) -> None:
+async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapshot):
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 4})
@@ -458,7 +447,7 @@ async def test_rollout_waits_for_validators_that_the_same_edit_adds(text_snapsho
     assert watch.fewest == 3
 
 
-async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() -> None:
+async def test_rollout_waits_for_joining_validators_also_after_a_scale_down():
     harness = await running(3)
     harness.nodes.slow_sync = ["aurora-3", "aurora-4"]
     await harness.edit(validators={"replicas": 5})
@@ -470,7 +459,7 @@ async def test_rollout_waits_for_joining_validators_also_after_a_scale_down() ->
     assert (watch.fewest, progress(harness)[1]) == (3, "AsExpected")
 
 
-async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> None:
+async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator():
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.apply("World", "aurora", mempool={"maxActions": 5000}, validators={"replicas": 5})
@@ -480,9 +469,7 @@ async def test_fault_tolerant_world_does_not_wait_for_a_joining_validator() -> N
 
 
 @pytest.mark.parametrize("gateways", [1, 2])
-async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(
-    gateways: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(gateways, text_snapshot):
     harness = await running(1, gateway={"replicas": gateways})
     says = 'pods "aurora-gateway-9" is forbidden: exceeded quota: tight'
     refused = {"type": "ReplicaFailure", "status": "True", "message": says}
@@ -494,7 +481,7 @@ async def test_full_quota_deletes_a_gateway_first_only_if_another_one_remains(
     assert harness.message("World", "aurora", "Degraded") == text_snapshot
 
 
-async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() -> None:
+async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return():
     harness = await running(4)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     watch, said = RolloutRecorder(harness), set()
@@ -514,7 +501,7 @@ async def test_rollout_degrades_the_world_only_if_a_validator_does_not_return() 
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected")
 
 
-async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validator() -> None:
+async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validator():
     harness = await running(4, gateway={"replicas": 0})
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     while "aurora-1" in harness.kube.names("Pod"):
@@ -530,7 +517,7 @@ async def test_bad_image_during_a_rollout_does_not_replace_the_starting_validato
     assert (len(harness.nodes.nodes), watch.replaced) == (4, ["aurora-1"])
 
 
-async def test_replacing_the_only_validator_reports_a_lost_quorum_only_after_the_deadline() -> None:
+async def test_replacing_the_only_validator_reports_a_lost_quorum_only_after_the_deadline():
     harness = await running(1)
     harness.apply("World", "aurora", mempool={"maxActions": 5000})
     said = set()

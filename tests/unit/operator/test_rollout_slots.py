@@ -1,9 +1,6 @@
 """Tests that a World that is stuck for its own reasons does not block a new default image for other tenants."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.rollout import RolloutTurns
 from tests.unit.operator.harness import Harness, mentioning, running
@@ -41,7 +38,7 @@ async def start_blocked_rollout(cause: str) -> Harness:
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("cause", "free_slots"), [("quota", 3), ("unschedulable", 3), ("image", 2)])
-async def test_a_stuck_rollout_keeps_its_slot_only_if_the_image_may_be_at_fault(cause: str, free_slots: int) -> None:
+async def test_a_stuck_rollout_keeps_its_slot_only_if_the_image_may_be_at_fault(cause, free_slots):
     harness = await start_blocked_rollout(cause)
     await wait_minutes(harness, 15)
     assert count_free_slots(harness) == free_slots
@@ -51,7 +48,7 @@ async def test_a_stuck_rollout_keeps_its_slot_only_if_the_image_may_be_at_fault(
 
 
 @pytest.mark.slow
-async def test_a_rollout_that_lost_its_slot_needs_another_before_it_replaces_a_validator() -> None:
+async def test_a_rollout_that_lost_its_slot_needs_another_before_it_replaces_a_validator():
     harness = await start_blocked_rollout("quota")
     await wait_minutes(harness, 15)
     assert count_free_slots(harness) == 3
@@ -65,7 +62,7 @@ async def test_a_rollout_that_lost_its_slot_needs_another_before_it_replaces_a_v
 
 
 @pytest.mark.parametrize(("is_paused", "free_slots"), [(False, 2), (True, 3)])
-async def test_a_last_validator_that_fails_with_the_image_keeps_the_slot(*, is_paused: bool, free_slots: int) -> None:
+async def test_a_last_validator_that_fails_with_the_image_keeps_the_slot(*, is_paused, free_slots):
     harness = await running(1, gateway={"replicas": 0})
     upgrade(harness, "node:2")
     while "aurora-0" in harness.kube.names("Pod"):
@@ -85,7 +82,7 @@ def get_stuck(turns: RolloutTurns, worlds: list[str], *, until_ms: int) -> None:
             turns.observe(world, outdated=("gateway",), image_fails=True, now_ms=now_ms)
 
 
-def test_one_namespace_cannot_block_all_slots_but_three_can() -> None:
+def test_one_namespace_cannot_block_all_slots_but_three_can():
     turns, worlds = RolloutTurns(), ["a/0", "a/1", "a/2"]
     get_stuck(turns, worlds, until_ms=15 * MINUTE_MS)
     assert not turns.take("a/3", now_ms=15 * MINUTE_MS)
@@ -93,7 +90,7 @@ def test_one_namespace_cannot_block_all_slots_but_three_can() -> None:
     assert not turns.take("d/0", now_ms=30 * MINUTE_MS)
 
 
-async def test_a_waiting_world_names_the_stuck_rollouts(text_snapshot: SnapshotAssertion) -> None:
+async def test_a_waiting_world_names_the_stuck_rollouts(text_snapshot):
     harness = await running(1)
     upgrade(harness, "node:2")
     get_stuck(harness.context.turns, ["a/pond", "b/lake", "c/sea"], until_ms=harness.now_ms)

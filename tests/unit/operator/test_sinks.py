@@ -1,13 +1,10 @@
 """Tests that validators get the Secrets and the minimal network access that alert sinks and buckets need."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import World
 from agentworld_operator.plan.sinks import UNREADABLE, plan_sinks, referenced_objects
@@ -46,14 +43,14 @@ def service(port: int, target: int | str, **spec: object) -> dict[str, Any]:
         ("http://[::::]", []),
     ],
 )
-def test_egress_is_limited_by_address_and_port_if_the_host_is_not_a_service(url: str, rules: list[object]) -> None:
+def test_egress_is_limited_by_address_and_port_if_the_host_is_not_a_service(url, rules):
     assert (
         list(plan_sinks(world_with_sink(url), dict.fromkeys(referenced_objects(world_with_sink(url)))).egress) == rules
     )
 
 
 @pytest.mark.parametrize("host", ["am.monitoring", "am.monitoring.svc", "am-0.am.monitoring.svc.cluster.local"])
-def test_egress_to_a_service_targets_its_pods_and_target_port(host: str) -> None:
+def test_egress_to_a_service_targets_its_pods_and_target_port(host):
     manifest = world_with_sink(f"http://{host}:80")
     assert referenced_objects(manifest) == [("Service", "monitoring", "am")]
 
@@ -78,19 +75,19 @@ def test_egress_to_a_service_targets_its_pods_and_target_port(host: str) -> None
         ("am.monitoring.svc.cluster.local", [{"ports": tcp(80)}, {"to": [MONITORING]}]),
     ],
 )
-def test_egress_follows_a_service_that_is_an_alias(alias: str, rules: list[object]) -> None:
+def test_egress_follows_a_service_that_is_an_alias(alias, rules):
     manifest, live = world_with_sink("http://am"), {"spec": {"type": "ExternalName", "externalName": alias}}
     assert list(plan_sinks(manifest, dict.fromkeys(referenced_objects(manifest), live)).egress) == rules
 
 
 @pytest.mark.parametrize(("host", "is_open"), [("example.com", True), ("am.monitoring.svc", False)])
-def test_domain_that_looks_like_a_service_in_an_unwatched_namespace_is_reachable(host: str, *, is_open: bool) -> None:
+def test_domain_that_looks_like_a_service_in_an_unwatched_namespace_is_reachable(host, *, is_open):
     manifest = world_with_sink(f"https://{host}")
     rules = plan_sinks(manifest, dict.fromkeys(referenced_objects(manifest), UNREADABLE)).egress
     assert ({"ports": tcp(443)} in rules) is is_open
 
 
-def test_bucket_and_issuer_behind_a_service_get_its_target_port() -> None:
+def test_bucket_and_issuer_behind_a_service_get_its_target_port():
     manifest = world(
         storage={"objectStore": {"bucket": "worlds", "endpoint": "http://store:9000", "secretRef": {"name": "s3"}}},
         gateway={"access": {"players": {"issuer": "https://login", "audience": "aurora", "claims": {"sub": "*"}}}},
@@ -106,7 +103,7 @@ def test_bucket_and_issuer_behind_a_service_get_its_target_port() -> None:
     assert sinks.issuer_egress == ({"ports": tcp(443) + tcp(8443)},)
 
 
-async def test_validators_reach_the_api_server_only_at_its_configured_addresses() -> None:
+async def test_validators_reach_the_api_server_only_at_its_configured_addresses():
     harness, peer = await running(1), {"ipBlock": {"cidr": "192.0.2.1/32"}}
     settings = dataclasses.replace(harness.context.settings, api_server_to=(peer,))
     harness.context = dataclasses.replace(harness.context, settings=settings)
@@ -115,7 +112,7 @@ async def test_validators_reach_the_api_server_only_at_its_configured_addresses(
     assert [rule for rule in rules if tcp(443)[0] in rule["ports"]] == [{"to": [peer], "ports": tcp(443) + tcp(6443)}]
 
 
-async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapshot: SnapshotAssertion) -> None:
+async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapshot):
     harness = await running(2)
     sink = {"webhook": {"url": "https://pager.example.com", "secretRef": {"name": "pager"}}}
     await harness.edit(revocation={"delivery": {"sinks": [sink]}})
@@ -140,7 +137,7 @@ async def test_sink_secret_reaches_all_validators_without_a_restart(text_snapsho
     assert "aurora-sinks" not in harness.kube.names("Secret")
 
 
-async def test_validators_may_create_events_only_with_an_event_sink() -> None:
+async def test_validators_may_create_events_only_with_an_event_sink():
     harness = await running(1)
 
     def may() -> bool:
@@ -153,7 +150,7 @@ async def test_validators_may_create_events_only_with_an_event_sink() -> None:
         assert may() == allowed
 
 
-async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
+async def test_validators_get_credentials_and_egress_for_the_bucket():
     store = {"bucket": "worlds", "endpoint": "http://minio.storage:9000", "secretRef": {"name": "s3"}}
     manifest = world(storage={"objectStore": store})
     assert referenced_objects(manifest) == [("Secret", "default", "s3"), ("Service", "storage", "minio")]
@@ -170,7 +167,7 @@ async def test_validators_get_credentials_and_egress_for_the_bucket() -> None:
     assert (status["holders"], status["bucketComplete"]) == (1, False)
 
 
-async def test_bucket_error_degrades_the_world_without_hiding_an_unreachable_validator() -> None:
+async def test_bucket_error_degrades_the_world_without_hiding_an_unreachable_validator():
     harness = await running(4)
     harness.nodes.bucket_problem = "there is no such bucket; correct spec.storage.objectStore.bucket"
     await harness.settle()

@@ -1,7 +1,6 @@
 """Tests that a validator that is still loading its data directory is reported with its progress, not as unreachable."""
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.startup import Startup
 from agentworld_operator.reconcile.world import reconcile_world
@@ -20,9 +19,7 @@ def answer_as_starting(harness: Harness, startups: dict[str, Startup], monkeypat
     monkeypatch.setattr(harness.nodes, "_at", find_started_node)
 
 
-async def test_the_conditions_show_the_progress_of_a_rebuild(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_the_conditions_show_the_progress_of_a_rebuild(monkeypatch, text_snapshot):
     harness = await running(4)
     startups = {"aurora-1": Startup("rebuilding, 43%")}
     answer_as_starting(harness, startups, monkeypatch)
@@ -43,9 +40,7 @@ async def test_the_conditions_show_the_progress_of_a_rebuild(
     assert harness.condition("Validator", "aurora-1", "Ready") == ("False", "NodesUnreachable")
 
 
-async def test_progress_extends_the_deadline_of_a_start(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_progress_extends_the_deadline_of_a_start(monkeypatch, text_snapshot):
     startups: dict[str, Startup] = {}
     harness = await running(1)
     harness.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": 2}}})

@@ -4,7 +4,6 @@ import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from tests.unit.operator.harness import Harness, mentioning, running
 
@@ -17,7 +16,7 @@ def pending(harness: Harness, name: str, storage: dict[str, Any]) -> None:
     assert claim["spec"].get("storageClassName") == storage.get("storageClassName")
 
 
-async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> None:
+async def test_unbound_claim_is_recreated_when_the_storage_spec_changes():
     wrong = {"size": "900Ti", "storageClassName": "fats"}
     harness = Harness()
     await harness.edit(validators={"replicas": 1, "template": {"storage": wrong}})
@@ -31,7 +30,7 @@ async def test_unbound_claim_is_recreated_when_the_storage_spec_changes() -> Non
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid, "one that fits is left"
 
 
-async def test_unbound_claim_is_kept_if_the_api_server_only_normalized_its_size() -> None:
+async def test_unbound_claim_is_kept_if_the_api_server_only_normalized_its_size():
     harness = Harness()
     await harness.edit(validators={"replicas": 1, "template": {"storage": {"size": "1.3Gi"}}})
     stored = {"spec": {"resources": {"requests": {"storage": "1395864371200m"}}}, "status": {"phase": "Pending"}}
@@ -41,7 +40,7 @@ async def test_unbound_claim_is_kept_if_the_api_server_only_normalized_its_size(
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid
 
 
-async def test_bound_claim_is_never_replaced() -> None:
+async def test_bound_claim_is_never_replaced():
     harness = await running(1)
     harness.kube.merge(
         "PersistentVolumeClaim", "aurora-0", {"spec": {"volumeName": "pv-1"}, "status": {"phase": "Bound"}}
@@ -51,7 +50,7 @@ async def test_bound_claim_is_never_replaced() -> None:
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["metadata"]["uid"] == uid
 
 
-async def test_pending_pod_whose_claim_was_deleted_gets_the_new_claim() -> None:
+async def test_pending_pod_whose_claim_was_deleted_gets_the_new_claim():
     """Claim names have a suffix if the World was created while volumes of a deleted World still existed."""
     harness = await running(1)
     claim = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
@@ -66,7 +65,7 @@ async def test_pending_pod_whose_claim_was_deleted_gets_the_new_claim() -> None:
     assert [volumes[0]["persistentVolumeClaim"]["claimName"]] == harness.kube.names("PersistentVolumeClaim")
 
 
-async def test_volume_grows_with_the_template_and_a_rejected_expansion_can_be_reverted() -> None:
+async def test_volume_grows_with_the_template_and_a_rejected_expansion_can_be_reverted():
     harness = await running(1)
     await harness.edit(validators={"template": {"storage": {"size": "15Gi"}}})
     assert harness.kube.read("PersistentVolumeClaim", "aurora-0")["spec"]["resources"]["requests"]["storage"] == "15Gi"
@@ -82,7 +81,7 @@ async def test_volume_grows_with_the_template_and_a_rejected_expansion_can_be_re
     assert harness.condition("Validator", "aurora-0", "Degraded") == ("False", "AsExpected")
 
 
-async def test_degraded_reports_several_blockers_together() -> None:
+async def test_degraded_reports_several_blockers_together():
     harness = Harness()
     harness.nodes.image_missing = True
     harness.kube.forbidden = ["apply Service aurora-gateway"]
@@ -104,7 +103,7 @@ def open_ports(harness: Harness) -> set[int]:
     return {port["port"] for rule in policy["spec"]["ingress"] for port in rule["ports"]}
 
 
-async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
+async def test_old_peer_port_stays_usable_until_each_pod_is_replaced():
     harness = await running(2)
     await harness.edit(network={"port": 5001}, updateStrategy={"type": "OnDelete"})
     assert peer_ports(harness) == {f"aurora-{n}": [4001, 5001] for n in range(2)}
@@ -121,7 +120,7 @@ async def test_old_peer_port_stays_usable_until_each_pod_is_replaced() -> None:
     assert open_ports(harness) == {5001, 8080, 8081}
 
 
-async def test_world_moves_to_another_storage_class_by_replacing_its_validators() -> None:
+async def test_world_moves_to_another_storage_class_by_replacing_its_validators():
     harness = await running(2)
     fast = [f"fast-{n}" for n in range(3)]
     for name in fast:
@@ -134,7 +133,7 @@ async def test_world_moves_to_another_storage_class_by_replacing_its_validators(
 
 
 @pytest.mark.quick
-async def test_terminating_pod_is_reported_with_its_machine(text_snapshot: SnapshotAssertion) -> None:
+async def test_terminating_pod_is_reported_with_its_machine(text_snapshot):
     harness = await running(2)
     pod = harness.kube.objects["Pod", "default", "aurora-1"]
     pod["spec"]["nodeName"] = "node2"

@@ -88,7 +88,7 @@ def objects_of(plan: Topology, **recorded: Any) -> list[Object]:
 
 
 @pytest.mark.parametrize("section", [name for name in fields_of(WorldSpec) if name not in TESTED_ELSEWHERE])
-def test_edit_of_any_field_changes_an_object_or_is_reported_as_ineffective(section: str) -> None:
+def test_edit_of_any_field_changes_an_object_or_is_reported_as_ineffective(section):
     def edited(value: Any) -> Topology:
         observers = {"replicas": 1} | (value if section == "observers" else {})
         return plan_world(world(**{section: value, "observers": observers}), [], [])
@@ -176,7 +176,7 @@ def assert_converged(harness: Harness, path: str) -> None:
 
 
 @pytest.mark.parametrize("section", few_of(SECTIONS))
-async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_condition(section: str) -> None:
+async def test_edit_of_a_running_world_is_applied_rejected_or_reported_in_a_condition(section):
     """Each field is edited by itself. The edits that take effect in one reconcile then converge together."""
     unedited = together = await running(1, observers={"replicas": 1})
     found = values(fields_of(WorldSpec)[section].check, section)

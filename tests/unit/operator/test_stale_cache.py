@@ -3,8 +3,6 @@
 In each test the cache shows a state that calls for the decision, and the API server has one that forbids it.
 """
 
-from __future__ import annotations
-
 import asyncio
 import copy
 from collections.abc import AsyncIterator
@@ -43,7 +41,7 @@ def changes(harness: Harness, *prefixes: str) -> list[str]:
     return [write for write in harness.kube.writes if write.startswith(prefixes)]
 
 
-async def test_no_key_is_created_because_the_cache_lacks_it() -> None:
+async def test_no_key_is_created_because_the_cache_lacks_it():
     harness = await running(1)
     before = copy.deepcopy({key: obj for key, obj in harness.kube.objects.items() if key[0] == "Secret"})
     async with lagging(harness) as operator:
@@ -55,7 +53,7 @@ async def test_no_key_is_created_because_the_cache_lacks_it() -> None:
 
 
 @pytest.mark.parametrize("is_taken_back", [True, False])
-async def test_no_genesis_is_created_for_an_edit_that_was_taken_back(is_taken_back: bool) -> None:
+async def test_no_genesis_is_created_for_an_edit_that_was_taken_back(is_taken_back):
     harness = Harness()
     harness.apply("World", "aurora", validators={"replicas": 1}, paused=True)
     async with lagging(harness) as operator:
@@ -65,7 +63,7 @@ async def test_no_genesis_is_created_for_an_edit_that_was_taken_back(is_taken_ba
 
 
 @pytest.mark.parametrize("is_taken_back", [True, False])
-async def test_no_node_gets_a_command_for_a_request_that_was_taken_back(is_taken_back: bool) -> None:
+async def test_no_node_gets_a_command_for_a_request_that_was_taken_back(is_taken_back):
     harness = await running(2)
     async with lagging(harness) as operator:
         show(operator, harness.kube.merge("World", "aurora", {"metadata": {"annotations": {TRANSFER_TO: "aurora-1"}}}))
@@ -74,7 +72,7 @@ async def test_no_node_gets_a_command_for_a_request_that_was_taken_back(is_taken
     assert bool(harness.nodes.transfer_recipients) != is_taken_back
 
 
-async def test_no_key_is_revoked_for_an_edit_that_was_taken_back() -> None:
+async def test_no_key_is_revoked_for_an_edit_that_was_taken_back():
     harness = await running(4)
     async with lagging(harness) as operator:
         revoked = [{"keyId": harness.nodes.nodes["aurora-1"].active, "reason": "mistake"}]
@@ -85,7 +83,7 @@ async def test_no_key_is_revoked_for_an_edit_that_was_taken_back() -> None:
     assert not any(node.revoked for node in harness.nodes.nodes.values())
 
 
-async def test_no_volume_is_deleted_that_has_been_bound_in_the_meantime() -> None:
+async def test_no_volume_is_deleted_that_has_been_bound_in_the_meantime():
     harness = await running(1)
     too_small = {"volumeName": None, "resources": {"requests": {"storage": "1Mi"}}}
     unbound: dict[str, object] = {"spec": too_small, "status": {"phase": "Pending"}}
@@ -97,7 +95,7 @@ async def test_no_volume_is_deleted_that_has_been_bound_in_the_meantime() -> Non
     assert changes(harness, "delete") == []
 
 
-async def test_no_volume_is_deleted_for_a_policy_that_changed_before_an_unseen_deletion() -> None:
+async def test_no_volume_is_deleted_for_a_policy_that_changed_before_an_unseen_deletion():
     harness = await running(1, deletionPolicy="Delete")
     async with operating(harness, delivers=lambda: False) as operator:
         await reconciled(operator)
@@ -111,7 +109,7 @@ async def test_no_volume_is_deleted_for_a_policy_that_changed_before_an_unseen_d
 
 
 @pytest.mark.parametrize("has_lost_a_pod", [True, False])
-async def test_the_next_pod_of_a_roll_is_not_deleted_while_another_one_is_unready(has_lost_a_pod: bool) -> None:
+async def test_the_next_pod_of_a_roll_is_not_deleted_while_another_one_is_unready(has_lost_a_pod):
     harness = await running(4)
     harness.apply("World", "aurora", image={"tag": "2"})
     while not (canaries := [name for name in harness.kube.names("Pod") if name.endswith(".canary")]):
@@ -127,7 +125,7 @@ async def test_the_next_pod_of_a_roll_is_not_deleted_while_another_one_is_unread
     assert (f"delete Pod {canaries[0].removesuffix('.canary')}" in harness.kube.writes) != has_lost_a_pod
 
 
-async def test_the_status_of_a_deleted_world_does_not_land_on_its_successor() -> None:
+async def test_the_status_of_a_deleted_world_does_not_land_on_its_successor():
     harness = await running(1)
     async with lagging(harness):
         world = harness.kube.objects.pop(("World", "default", "aurora"))

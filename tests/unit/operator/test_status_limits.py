@@ -1,7 +1,5 @@
 """Tests that a status is truncated to the CRD's limits. The API server would reject a larger one on every attempt."""
 
-from __future__ import annotations
-
 from agentworld_client.nodes.status import AlertsState, LastAlert, NodeStatus
 from agentworld_control.membership_result import MembershipResult
 from agentworld_core.codec import encode
@@ -45,7 +43,7 @@ def revocation(number: int) -> Revocation:
     )
 
 
-def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
+def test_truncation_keeps_the_newest_rows_and_the_full_counts():
     last = [LastAlert(node_id=f"n{number}", code="disk_full", raised_ms=number * 1000) for number in range(600)]
     topology = plan_world(world(), (), ())
     statuses = {"aurora-0": NodeStatus(alerts=AlertsState(accepted=600, delivered=600, last=tuple(last)))}
@@ -90,7 +88,7 @@ def test_truncation_keeps_the_newest_rows_and_the_full_counts() -> None:
     assert again == status, "a world that stands still writes nothing"
 
 
-def test_largest_equivocation_proof_fits_the_schema() -> None:
+def test_largest_equivocation_proof_fits_the_schema():
     top = 2**64 - 1
     signed = Proposal("w" * 63, top, top, top, top, top, "f" * 64, top, "v" * 63, "a" * 32, b"s" * 64)
     row = {"hash": "f" * 64, "proof": to_base64(encode(Equivocation(signed, signed)))}

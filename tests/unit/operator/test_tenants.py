@@ -1,7 +1,5 @@
 """Tests that a failing namespace or World is reported and does not affect the others."""
 
-from __future__ import annotations
-
 import asyncio
 from typing import Any
 
@@ -59,9 +57,7 @@ def reconciled(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 @pytest.mark.parametrize("namespaces", [("alpha", "default"), ("default", "alpha")])
 @pytest.mark.parametrize("error", [KubernetesError("forbidden", status=403), ValueError("not JSON")], ids=str)
-async def test_an_unreadable_namespace_is_skipped_until_it_returns(
-    namespaces: tuple[str, ...], error: Exception, reconciled: list[str]
-) -> None:
+async def test_an_unreadable_namespace_is_skipped_until_it_returns(namespaces, error, reconciled):
     harness, errors = Harness(), {"alpha": error}
     create_world(harness, "alpha", "pond")
     create_world(harness, "default", "aurora")
@@ -77,7 +73,7 @@ async def test_an_unreadable_namespace_is_skipped_until_it_returns(
         await eventually(lambda: not operator.unavailable_namespaces, what="the end of the report")
 
 
-async def test_a_namespace_that_is_deleted_later_leaves_nothing_behind() -> None:
+async def test_a_namespace_that_is_deleted_later_leaves_nothing_behind():
     harness, errors = await running(1), {}
     fail_requests(harness, errors)
     async with operating(harness, namespaces=("default",)) as operator:
@@ -91,7 +87,7 @@ async def test_a_namespace_that_is_deleted_later_leaves_nothing_behind() -> None
         assert operator.caches.objects.get("Secret", "default", "aurora-0-g1") is None
 
 
-async def test_the_operator_is_not_ready_while_it_can_list_no_namespace() -> None:
+async def test_the_operator_is_not_ready_while_it_can_list_no_namespace():
     harness = Harness()
     fail_requests(harness, {"alpha": KubernetesError("worlds is forbidden", status=403)})
     operator = create_controller(harness, namespaces=("alpha",))
@@ -100,9 +96,7 @@ async def test_the_operator_is_not_ready_while_it_can_list_no_namespace() -> Non
 
 
 @pytest.mark.parametrize("is_deaf", [True, False])
-async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_liveness_probe(
-    is_deaf: bool, reconciled: list[str]
-) -> None:
+async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_liveness_probe(is_deaf, reconciled):
     harness = Harness()
     async with operating(harness, namespaces=("alpha", "default"), delivers=lambda: not is_deaf) as operator:
         await asyncio.sleep(1)
@@ -113,7 +107,7 @@ async def test_a_watch_that_misses_changes_is_restarted_without_failing_the_live
 
 
 @pytest.mark.usefixtures("reconciled")
-async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
+async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken():
     harness = Harness()
     create_world(harness, "default", "aurora")
     harness.fail_lists(KubernetesError("overloaded", status=500), "MembershipKey")
@@ -124,9 +118,7 @@ async def test_quick_retry_of_a_list_does_not_mark_a_watch_as_broken() -> None:
 
 @pytest.mark.parametrize("kind", ["WorldModule", "AgentKey"])
 @pytest.mark.parametrize("error", [KubernetesError("cannot decode", status=500), ValueError("not JSON")], ids=str)
-async def test_a_failed_list_of_an_optional_kind_blocks_no_other_kind(
-    kind: str, error: Exception, reconciled: list[str]
-) -> None:
+async def test_a_failed_list_of_an_optional_kind_blocks_no_other_kind(kind, error, reconciled):
     harness = Harness()
     create_world(harness, "default", "aurora")
     harness.fail_lists(error, kind)
@@ -135,7 +127,7 @@ async def test_a_failed_list_of_an_optional_kind_blocks_no_other_kind(
         assert set(operator.scopes[None].kinds) == set(OWN_KINDS) - {kind}
 
 
-async def test_a_watch_starts_from_the_last_list_and_the_next_one_finds_missed_deletions() -> None:
+async def test_a_watch_starts_from_the_last_list_and_the_next_one_finds_missed_deletions():
     harness = Harness()
     create_world(harness, "default", "aurora")
     operator, listed_version = create_controller(harness), str(harness.kube.version)
@@ -151,9 +143,7 @@ async def test_a_watch_starts_from_the_last_list_and_the_next_one_finds_missed_d
 
 @pytest.mark.parametrize("kind", ["World", "AgentKey"])
 @pytest.mark.parametrize(("status", "expected"), [(0, {"networkPolicy.apiServerPorts"}), (403, {"CRDs"}), (500, set())])
-async def test_the_advice_for_a_failed_list_fits_its_cause(
-    kind: str, status: int, expected: set[str], caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_the_advice_for_a_failed_list_fits_its_cause(kind, status, expected, caplog):
     harness = Harness()
     harness.fail_lists(KubernetesError("failed", status=status), kind)
     await create_controller(harness).scopes[None].relist()
@@ -161,12 +151,12 @@ async def test_the_advice_for_a_failed_list_fits_its_cause(
     assert {word for word in ("networkPolicy.apiServerPorts", "CRDs") if word in caplog.text} == expected
 
 
-def test_a_malformed_annotation_does_not_hide_an_object_from_the_watch() -> None:
+def test_a_malformed_annotation_does_not_hide_an_object_from_the_watch():
     body = kopf.Body({"metadata": {"annotations": {"agentworld.dev/last-handled-configuration": "{"}}})
     assert watch_settings().persistence.diffbase_storage.fetch(body=body) is None
 
 
-async def test_hanging_worlds_do_not_occupy_all_workers(reconciled: list[str]) -> None:
+async def test_hanging_worlds_do_not_occupy_all_workers(reconciled):
     harness = Harness()
     for number in range(8):
         create_world(harness, "alpha", f"hangs-{number}")
@@ -175,7 +165,7 @@ async def test_hanging_worlds_do_not_occupy_all_workers(reconciled: list[str]) -
         await eventually(lambda: "neighbour" in reconciled, what="the World behind the hanging ones")
 
 
-async def test_a_hanging_reconcile_is_cancelled(reconciled: list[str]) -> None:
+async def test_a_hanging_reconcile_is_cancelled(reconciled):
     harness = Harness()
     create_world(harness, "alpha", "hangs")
     async with operating(harness) as operator:
@@ -184,9 +174,7 @@ async def test_a_hanging_reconcile_is_cancelled(reconciled: list[str]) -> None:
 
 
 @pytest.mark.parametrize("failure", ["raises", "hangs"])
-async def test_polling_one_world_does_not_stop_the_polling_of_others(
-    failure: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_polling_one_world_does_not_stop_the_polling_of_others(failure, monkeypatch):
     harness, polled = Harness(), []
     create_world(harness, "alpha", "pond")
     create_world(harness, "default", "aurora")
@@ -208,7 +196,7 @@ async def test_polling_one_world_does_not_stop_the_polling_of_others(
         await eventually(lambda: "pond" in polled and polled.count("aurora") > 5, what="more polls", pause=1)
 
 
-async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
+async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready():
     harness = await running(1)
     resources = [("World", "aurora"), ("Validator", "aurora-0"), ("MembershipKey", "aurora-0")]
     harness.fail_lists(KubernetesError("secrets is forbidden", status=403), "Secret")
@@ -227,7 +215,7 @@ async def test_a_world_that_cannot_be_reconciled_does_not_stay_ready() -> None:
         assert operator.degraded_reasons == {}
 
 
-async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds() -> None:
+async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds():
     harness = await running(1)
     metadata = {
         "name": "left-behind",
@@ -245,7 +233,7 @@ async def test_rejected_cleanup_of_a_deleted_world_does_not_block_other_worlds()
 
 
 @pytest.mark.parametrize("refused", ["Validator", "MembershipKey", "annotation"])
-async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused: str) -> None:
+async def test_a_failure_after_the_status_write_does_not_make_the_status_alternate(refused):
     harness = await running(1)
     patch_status, patch = harness.kube.patch_status, harness.kube.patch
     written = []
@@ -275,7 +263,7 @@ async def test_a_failure_after_the_status_write_does_not_make_the_status_alterna
         await eventually(lambda: harness.condition("World", "aurora", "Ready")[0] == "True", seconds=61, pause=1)
 
 
-async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit(caplog):
     harness = await running(1)
     harness.fail_lists(TimeoutError("of one request"), "Secret")
     async with operating(harness) as operator:
@@ -284,7 +272,7 @@ async def test_a_timeout_inside_a_reconcile_is_not_blamed_on_its_time_limit(capl
     assert "did not finish" not in caplog.text
 
 
-async def test_a_namespace_whose_lease_cannot_be_taken_is_reported() -> None:
+async def test_a_namespace_whose_lease_cannot_be_taken_is_reported():
     harness = await running(1)
     harness.kube.forbidden, harness.kube.why_forbidden = [f"create Lease {LEASE}"], ": exceeded quota: tight"
     async with operating(harness) as operator:

@@ -1,7 +1,5 @@
 """Each unplanned end of a node's container or pod leaves one warning, and a row in the World's status."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -54,7 +52,7 @@ def rows(harness: Harness) -> list[tuple[str, str]]:
     ("prefix", "template"),
     [("aurora-1", "Validator aurora-1"), ("aurora-gateway", "spec.gateway"), ("aurora-observer", "spec.observers")],
 )
-async def test_each_oom_kill_of_any_node_is_reported_once(prefix: str, template: str) -> None:
+async def test_each_oom_kill_of_any_node_is_reported_once(prefix, template):
     harness = await running(2, observers={"replicas": 1})
     pod = next(name for name in harness.kube.names("Pod") if name.startswith(prefix))
     for count in (1, 2):
@@ -67,7 +65,7 @@ async def test_each_oom_kill_of_any_node_is_reported_once(prefix: str, template:
     assert rows(harness) == [(pod, "OutOfMemory")]
 
 
-async def test_kill_is_not_reported_again_after_its_event_has_expired() -> None:
+async def test_kill_is_not_reported_again_after_its_event_has_expired():
     harness = await running(2)
     await report(harness, "aurora-1", restarted(harness.now_ms))
     for name in harness.kube.names("Event"):
@@ -79,7 +77,7 @@ async def test_kill_is_not_reported_again_after_its_event_has_expired() -> None:
 
 @pytest.mark.parametrize("kill_before", [True, False])
 @pytest.mark.parametrize("write", [1, 2, 3])
-async def test_eviction_is_reported_once_wherever_the_operator_is_killed(write: int, kill_before: bool) -> None:
+async def test_eviction_is_reported_once_wherever_the_operator_is_killed(write, kill_before):
     harness = await running(2)
     harness.kube.kill_at, harness.kube.kill_before = len(harness.kube.writes) + write, kill_before
     await report(harness, "aurora-1", EVICTED)
@@ -102,7 +100,7 @@ async def test_eviction_is_reported_once_wherever_the_operator_is_killed(write: 
         (BY_KUBELET, "Pod was terminated in response to imminent node shutdown.", "PodDisrupted", "node shutdown"),
     ],
 )
-async def test_removal_is_reported_with_its_cause(disruption: str, message: str, reason: str, cause: str) -> None:
+async def test_removal_is_reported_with_its_cause(disruption, message, reason, cause):
     harness = await running(2)
     conditions = disrupted(harness.now_ms, disruption, message) if disruption else {}
     # If the kubelet removes a pod and its node stops cleanly, the phase is Succeeded and the pod has no reason.
@@ -113,7 +111,7 @@ async def test_removal_is_reported_with_its_cause(disruption: str, message: str,
     assert rows(harness) == [("aurora-1", reason)]
 
 
-async def test_later_crash_does_not_hide_an_oom_kill() -> None:
+async def test_later_crash_does_not_hide_an_oom_kill():
     harness = await running(2)
     harness.apply("World", "aurora", paused=True)
     await report(harness, "aurora-1", restarted(harness.now_ms))
@@ -123,7 +121,7 @@ async def test_later_crash_does_not_hide_an_oom_kill() -> None:
     assert rows(harness) == [("aurora-1", "NodeExited"), ("aurora-1", "OutOfMemory")]
 
 
-async def test_sidecars_and_planned_stops_are_not_reported() -> None:
+async def test_sidecars_and_planned_stops_are_not_reported():
     harness = await running(2)
     await report(harness, "aurora-1", restarted(harness.now_ms, name="mesh"))
     harness.kube.merge("Pod", "aurora-0", {"metadata": {"finalizers": ["example.com/hold"]}})
@@ -133,7 +131,7 @@ async def test_sidecars_and_planned_stops_are_not_reported() -> None:
     assert rows(harness) == []
 
 
-async def test_more_kills_than_the_status_can_list_are_each_reported_once() -> None:
+async def test_more_kills_than_the_status_can_list_are_each_reported_once():
     harness = await running(1, gateway={"replicas": MAX_TERMINATIONS + 1})
     pods = harness.kube.names("Pod")
     for pod in pods:
@@ -143,7 +141,7 @@ async def test_more_kills_than_the_status_can_list_are_each_reported_once() -> N
     assert len(rows(harness)) == MAX_TERMINATIONS < len(pods)
 
 
-async def test_refused_status_does_not_keep_an_evicted_pod_from_being_replaced() -> None:
+async def test_refused_status_does_not_keep_an_evicted_pod_from_being_replaced():
     harness = await running(2)
     harness.kube.merge("Pod", "aurora-1", {"status": EVICTED})
     harness.kube.forbidden.append("status World aurora")
@@ -152,7 +150,7 @@ async def test_refused_status_does_not_keep_an_evicted_pod_from_being_replaced()
     assert "aurora-1" not in harness.kube.names("Pod")
 
 
-async def test_new_operator_exports_the_restarts_and_the_time_of_a_kill() -> None:
+async def test_new_operator_exports_the_restarts_and_the_time_of_a_kill():
     harness = await running(2)
     killed_ms = harness.now_ms
     await report(harness, "aurora-1", restarted(killed_ms, count=3))
@@ -168,7 +166,7 @@ async def test_new_operator_exports_the_restarts_and_the_time_of_a_kill() -> Non
 @pytest.mark.parametrize(
     ("ending", "cause"), [({}, "OOMKilled, exit code 137"), ({"reason": "Error", "exitCode": 1}, "Error, exit code 1")]
 )
-async def test_plugin_shows_the_cause_of_the_last_restart(pod: str, ending: dict[str, Any], cause: str) -> None:
+async def test_plugin_shows_the_cause_of_the_last_restart(pod, ending, cause):
     harness = await running(1)
     harness.kube.merge("Pod", pod, {"status": restarted(harness.now_ms, **ending)})
     pods = [harness.kube.read("Pod", name) for name in harness.kube.names("Pod")]

@@ -1,7 +1,5 @@
 """The operator revokes the tokens of single players."""
 
-from __future__ import annotations
-
 from agentworld_client.nodes.status import UnrecordedBan
 from agentworld_operator.resources.objects import to_base64
 from tests.unit.operator.harness import running

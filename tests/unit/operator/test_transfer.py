@@ -1,9 +1,6 @@
 """Tests of transferring the leader role with an annotation, and of reporting manual edits of its Lease."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.planning.topology import TRANSFER_TO
 from agentworld_util.clock import timestamp
@@ -28,7 +25,7 @@ def edit_lease(harness: Harness, **spec: object) -> None:
     harness.kube.merge("Lease", LEASE, {"spec": spec})
 
 
-async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_snapshot: SnapshotAssertion) -> None:
+async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_snapshot):
     harness = await running(4)
     assert harness.world["sequencer"]["holder"] == "aurora-0"
     request_transfer(harness, "aurora-2")
@@ -42,7 +39,7 @@ async def test_leader_transfers_the_lease_and_the_annotation_is_removed(text_sna
     assert harness.condition("World", "aurora", "Progressing") == ("False", "AsExpected")
 
 
-async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
+async def test_target_can_be_named_by_resource_name_or_validator_id():
     harness = await running(1)
     harness.apply("Validator", "hand", world="aurora", validatorId="right-hand")
     await harness.settle()
@@ -52,7 +49,7 @@ async def test_target_can_be_named_by_resource_name_or_validator_id() -> None:
         assert harness.world["sequencer"]["holder"] == {"aurora-0": "aurora-0"}.get(name, "right-hand")
 
 
-async def test_transfer_to_the_current_leader_succeeds_without_a_request(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_to_the_current_leader_succeeds_without_a_request(text_snapshot):
     harness = await running(1)
     request_transfer(harness, "aurora-0")
     await harness.settle()
@@ -63,7 +60,7 @@ async def test_transfer_to_the_current_leader_succeeds_without_a_request(text_sn
     assert not is_transfer_requested(harness)
 
 
-async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapshot: SnapshotAssertion) -> None:
+async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapshot):
     harness = await running(4)
     harness.nodes.unfit["aurora-1"] = "12 blocks behind"
     validators = "aurora-0, aurora-1, aurora-2, aurora-3"
@@ -77,7 +74,7 @@ async def test_refused_transfer_emits_one_event_and_changes_nothing(text_snapsho
     assert (harness.world["sequencer"]["holder"], harness.world["sequencer"]["term"]) == ("aurora-0", 1)
 
 
-async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_to_a_joining_validator_is_refused(text_snapshot):
     harness = await running(4)
     harness.nodes.slow_sync = ["aurora-4"]
     harness.kube.merge("World", "aurora", {"spec": {"validators": {"replicas": 5}}})
@@ -87,7 +84,7 @@ async def test_transfer_to_a_joining_validator_is_refused(text_snapshot: Snapsho
     assert mentioning(harness.events("TransferRefused")[-1], "aurora-4") == text_snapshot
 
 
-async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot):
     harness = await running(4)
     harness.nodes.unreachable = ALL_PODS
     request_transfer(harness, "aurora-2")
@@ -103,7 +100,7 @@ async def test_transfer_waits_for_a_leader_and_reports_it(text_snapshot: Snapsho
     assert not is_transfer_requested(harness)
 
 
-async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond() -> None:
+async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond():
     harness = await running(2)
     harness.nodes.silent_to_transfers = ["aurora-0"]
     request_transfer(harness, "aurora-1")
@@ -111,7 +108,7 @@ async def test_transfer_is_sent_to_another_node_if_the_leader_does_not_respond()
     assert harness.world["sequencer"]["holder"] == "aurora-1"
 
 
-async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
+async def test_transfer_is_deferred_while_the_world_is_paused():
     harness = await running(2)
     harness.kube.merge("World", "aurora", {"spec": {"paused": True}})
     request_transfer(harness, "aurora-1")
@@ -124,7 +121,7 @@ async def test_transfer_is_deferred_while_the_world_is_paused() -> None:
 
 
 @pytest.mark.quick
-async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: SnapshotAssertion) -> None:
+async def test_transfer_is_refused_without_the_governance_secret(text_snapshot):
     harness = await running(4)
     harness.kube.remove("Secret", "aurora-governance-g1")
     request_transfer(harness, "aurora-2")
@@ -133,7 +130,7 @@ async def test_transfer_is_refused_without_the_governance_secret(text_snapshot: 
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
-async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> None:
+async def test_transfer_happens_exactly_once_after_a_crash_at_any_write():
     for place in (1, 2, 3):
         harness = await running(2)
         request_transfer(harness, "aurora-1")
@@ -144,7 +141,7 @@ async def test_transfer_happens_exactly_once_after_a_crash_at_any_write() -> Non
         assert not is_transfer_requested(harness)
 
 
-async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_snapshot: SnapshotAssertion) -> None:
+async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_snapshot):
     harness = await running(4)
     edit_lease(harness, holderIdentity="somebody", leaseTransitions=4)
     await harness.once()
@@ -157,7 +154,7 @@ async def test_unknown_lease_holder_is_reported_and_not_shown_as_leader(text_sna
     assert harness.world["sequencer"]["holder"] == "aurora-0"
 
 
-async def test_lowered_lease_term_is_reported(text_snapshot: SnapshotAssertion) -> None:
+async def test_lowered_lease_term_is_reported(text_snapshot):
     harness = await running(1)
     edit_lease(harness, leaseTransitions=6)
     await harness.settle()
@@ -168,7 +165,7 @@ async def test_lowered_lease_term_is_reported(text_snapshot: SnapshotAssertion) 
     assert not [event for event in harness.events("WriterChanged") if "term 2" in event]
 
 
-async def test_unrenewed_lease_of_an_idle_world_is_reported() -> None:
+async def test_unrenewed_lease_of_an_idle_world_is_reported():
     """No block is due, so no node reports the missing leader. The nodes may be unable to reach the API server."""
     harness = await running(2)
     harness.nodes.uptime_ms = 3_600_000
@@ -183,7 +180,7 @@ async def test_unrenewed_lease_of_an_idle_world_is_reported() -> None:
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "they have just begun"
 
 
-async def test_recreating_a_deleted_lease_emits_an_event(text_snapshot: SnapshotAssertion) -> None:
+async def test_recreating_a_deleted_lease_emits_an_event(text_snapshot):
     harness = await running(1)
     assert harness.events("LeaseMadeAgain") == [], "the first one is no news"
     harness.nodes.unreachable = ALL_PODS

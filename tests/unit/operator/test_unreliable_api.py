@@ -1,10 +1,7 @@
 """Tests that rollouts and restores complete despite stale lists, and watches that lag and lose events."""
 
-from __future__ import annotations
-
 import asyncio
 import random
-from collections.abc import Awaitable, Callable
 
 import pytest
 
@@ -42,7 +39,7 @@ BEGIN = pytest.mark.parametrize("begin", [pending_rollout, pending_restore])
 
 
 @pytest.mark.parametrize("seed", few_of(range(4)))
-async def test_restore_completes_despite_stale_lists(seed: int) -> None:
+async def test_restore_completes_despite_stale_lists(seed):
     harness = await pending_restore()
     epochs, late = len(harness.nodes.chain), harness.make_lists_stale(random.Random(seed))
     await harness.passes(60)
@@ -53,9 +50,7 @@ async def test_restore_completes_despite_stale_lists(seed: int) -> None:
 
 @BEGIN
 @pytest.mark.parametrize("seed", few_of(range(4)))
-async def test_rollout_and_restore_complete_despite_watches_that_lag_and_lose_events(
-    begin: Callable[[], Awaitable[Harness]], seed: int
-) -> None:
+async def test_rollout_and_restore_complete_despite_watches_that_lag_and_lose_events(begin, seed):
     harness, rng, lags = await begin(), random.Random(seed), 0
     epochs = len(harness.nodes.chain)
     async with operating(harness, delivers=lambda: rng.random() < 0.5), time_passing(harness), asyncio.timeout(1200):

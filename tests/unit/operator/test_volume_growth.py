@@ -1,12 +1,9 @@
 """Tests of automatic volume expansion up to ``storage.maxSize``, and of the warnings before space runs out."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.manifests.pod_template import VolumeSpec
@@ -54,13 +51,7 @@ def claim(asks_for: str, *, has: str = "", waits: str = "") -> dict[str, Any]:
         (VolumeSpec(size="100M", max_size="1Ti"), claim("100M"), NEARLY_FULL, Growth(request="1120Mi")),
     ],
 )
-def test_nearly_full_volume_grows_by_half(
-    storage: VolumeSpec,
-    volume: dict[str, Any],
-    status: NodeStatus | None,
-    plan: Growth,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_nearly_full_volume_grows_by_half(storage, volume, status, plan, text_snapshot):
     growth = plan_growth(storage, volume, status)
     # The expected blocker is only a name or a number that the message must contain.
     assert dataclasses.replace(growth, blocker=plan.blocker) == plan
@@ -83,7 +74,7 @@ def finish_resizes(harness: Harness) -> None:
 
 
 @pytest.mark.slow
-async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_snapshot: SnapshotAssertion) -> None:
+async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_snapshot):
     template = {"storage": {"size": "10Gi", "maxSize": "20Gi"}}
     harness = Harness()
     await harness.edit(validators={"replicas": 4, "template": template})
@@ -108,9 +99,7 @@ async def test_volumes_grow_in_steps_and_reaching_the_limit_is_reported(text_sna
     assert sizes(harness) == ["20Gi", "10Gi", "20Gi", "10Gi"], "a volume never shrinks"
 
 
-async def test_storage_class_without_expansion_is_reported_before_the_volume_is_full(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_storage_class_without_expansion_is_reported_before_the_volume_is_full(text_snapshot):
     harness = Harness()
     storage = {"size": "10Gi", "maxSize": "20Gi"}
     await harness.edit(validators={"replicas": 1, "template": {"storage": storage}})
@@ -125,7 +114,7 @@ async def test_storage_class_without_expansion_is_reported_before_the_volume_is_
     assert harness.outcome.requeue_seconds is not None, "a person may allow it, and nothing tells of that"
 
 
-async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported() -> None:
+async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported():
     harness = await running(1)
     harness.nodes.used_percent = {"aurora-0": 99}
     await harness.settle()
@@ -140,8 +129,8 @@ async def test_without_a_limit_no_volume_grows_but_a_nearly_full_one_is_reported
     [({"maxSize": "20Gi"}, 99, "VolumeNearlyFull"), ({"size": "15Gi"}, 10, "VolumeStuck")],
 )
 async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
-    storage: dict[str, str], used_percent: int, reason: str, text_snapshot: SnapshotAssertion
-) -> None:
+    storage, used_percent, reason, text_snapshot
+):
     harness = await running(1)
     finish_resizes(harness)
     harness.apply("World", "aurora", validators={"template": {"storage": storage}})
@@ -162,7 +151,7 @@ async def test_a_resize_that_does_not_finish_is_reported_after_five_minutes(
     assert harness.condition("World", "aurora", "Degraded") == ("False", "AsExpected"), "each resize has its deadline"
 
 
-async def test_a_claim_that_stays_terminating_is_reported_after_five_minutes() -> None:
+async def test_a_claim_that_stays_terminating_is_reported_after_five_minutes():
     harness = await running(1)
     protection = {"metadata": {"finalizers": ["kubernetes.io/pvc-protection"]}}
     harness.kube.merge("PersistentVolumeClaim", "aurora-0", protection)
@@ -175,7 +164,7 @@ async def test_a_claim_that_stays_terminating_is_reported_after_five_minutes() -
 
 
 @pytest.mark.slow
-async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
+async def test_a_world_is_degraded_from_80_percent_of_its_state_limit():
     harness = await running(1)
     harness.nodes.state_bytes, harness.nodes.state_limit_bytes = 799, 1000
     await harness.settle()
@@ -186,7 +175,7 @@ async def test_a_world_is_degraded_from_80_percent_of_its_state_limit() -> None:
     assert "agentworld proposal state-limit" in harness.message("World", "aurora", "Degraded")
 
 
-async def test_the_world_shows_the_shortest_forecast_and_ignores_its_drift() -> None:
+async def test_the_world_shows_the_shortest_forecast_and_ignores_its_drift():
     harness, day = await running(1), 86_400
     shown = []
     for seconds in (70 * day + 5, 68 * day, 30 * day, None):

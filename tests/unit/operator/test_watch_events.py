@@ -48,7 +48,7 @@ def labelled(kind_uid: str, version: int = 1, **changes: Any) -> dict[str, Any]:
     return {"metadata": metadata} | changes
 
 
-def test_world_changes_trigger_a_reconcile_but_status_patches_do_not() -> None:
+def test_world_changes_trigger_a_reconcile_but_status_patches_do_not():
     watches = Changes()
     assert watches.on_event("World", "", world()) == KEY
     assert watches.on_event("World", "MODIFIED", world(2, status={"phase": "Other"})) is None
@@ -57,21 +57,21 @@ def test_world_changes_trigger_a_reconcile_but_status_patches_do_not() -> None:
     assert watches.on_event("World", "DELETED", world(5)) == KEY
 
 
-def test_lost_status_triggers_a_reconcile() -> None:
+def test_lost_status_triggers_a_reconcile():
     watches = Changes()
     watches.on_event("World", "", world())
     assert watches.on_event("World", "MODIFIED", world(2, status={})) == KEY
 
 
 @pytest.mark.parametrize("kind", ["Validator", "MembershipKey"])
-def test_validators_and_keys_map_to_the_world_in_their_spec(kind: str) -> None:
+def test_validators_and_keys_map_to_the_world_in_their_spec(kind):
     obj = world(spec={"world": "borealis"})
     assert Changes().on_event(kind, "ADDED", obj) == WorldKey("default", "borealis")
     assert Changes().on_event(kind, "ADDED", world()) is None
 
 
 @pytest.mark.parametrize("kind", ["Secret", "ConfigMap"])
-def test_edited_or_deleted_secrets_and_config_maps_trigger_a_reconcile(kind: str) -> None:
+def test_edited_or_deleted_secrets_and_config_maps_trigger_a_reconcile(kind):
     watches = Changes()
     assert watches.on_event(kind, "ADDED", labelled("s", data={"a": "MQ=="})) == KEY
     assert watches.on_event(kind, "MODIFIED", labelled("s", data={"a": "MQ=="})) is None, "the event of our own write"
@@ -79,7 +79,7 @@ def test_edited_or_deleted_secrets_and_config_maps_trigger_a_reconcile(kind: str
     assert watches.on_event(kind, "DELETED", labelled("s", 4)) == KEY
 
 
-def test_new_lease_holder_triggers_a_reconcile_but_a_renewal_does_not() -> None:
+def test_new_lease_holder_triggers_a_reconcile_but_a_renewal_does_not():
     watches = Changes()
     lease = labelled("l", spec={"holderIdentity": "a", "leaseTransitions": 0, "renewTime": "1"})
     assert watches.on_event("Lease", "ADDED", lease) == KEY
@@ -91,7 +91,7 @@ def test_new_lease_holder_triggers_a_reconcile_but_a_renewal_does_not() -> None:
 
 
 @pytest.mark.parametrize("kind", ["Pod", "Deployment", "Service", "PersistentVolumeClaim", "Role", "HTTPRoute"])
-def test_any_change_of_another_object_with_a_worlds_label_triggers_a_reconcile(kind: str) -> None:
+def test_any_change_of_another_object_with_a_worlds_label_triggers_a_reconcile(kind):
     watches = Changes()
     assert watches.on_event(kind, "ADDED", labelled("p", status={"phase": "Pending"})) == KEY
     assert watches.on_event(kind, "MODIFIED", labelled("p", 2, status={"phase": "Running"})) == KEY
@@ -100,14 +100,14 @@ def test_any_change_of_another_object_with_a_worlds_label_triggers_a_reconcile(k
     assert watches.version(kind, "other") is None
 
 
-def test_a_status_that_is_reset_to_its_default_triggers_a_reconcile() -> None:
+def test_a_status_that_is_reset_to_its_default_triggers_a_reconcile():
     watches = Changes()
     written = labelled("aurora", status={"observedGeneration": 1, "phase": "Ready"})
     assert watches.on_event("World", "ADDED", written) == KEY
     assert watches.on_event("World", "MODIFIED", labelled("aurora", 2, status={"observedGeneration": 0})) == KEY
 
 
-def test_an_object_that_moves_to_another_world_triggers_a_reconcile_of_both() -> None:
+def test_an_object_that_moves_to_another_world_triggers_a_reconcile_of_both():
     watches = Changes()
     watches.on_event("Validator", "ADDED", world(spec={"world": "aurora"}))
     watches.on_event("Validator", "MODIFIED", world(2, spec={"world": "borealis"}))
@@ -133,15 +133,13 @@ CONVERGED = [{"type": "RevocationsConverged", "status": "True"}]
         ("MembershipKey", REVOKED, {"observedGeneration": 2, "conditions": CONVERGED}, Priority.RESYNC),
     ],
 )
-def test_unfinished_edits_and_revocations_are_recognized_after_a_restart(
-    kind: str, spec: Any, status: Any, expected: Priority
-) -> None:
+def test_unfinished_edits_and_revocations_are_recognized_after_a_restart(kind, spec, status, expected):
     watches = Changes()
     watches.on_event(kind, "", world(metadata={"generation": 2}, spec=spec, status=status))
     assert watches.reported == [(KEY, expected)]
 
 
-def test_a_late_event_undoes_neither_our_own_write_nor_a_deletion() -> None:
+def test_a_late_event_undoes_neither_our_own_write_nor_a_deletion():
     watches = Changes()
     watches.on_event("Pod", "MODIFIED", labelled("p", 5))
     watches.on_event("Pod", "MODIFIED", labelled("p", 3))
@@ -151,7 +149,7 @@ def test_a_late_event_undoes_neither_our_own_write_nor_a_deletion() -> None:
     assert (watches.on_event("Pod", "MODIFIED", labelled("p", 6)), watches.version()) == (None, None)
 
 
-def test_a_list_replaces_what_the_cache_had_but_not_what_has_arrived_since() -> None:
+def test_a_list_replaces_what_the_cache_had_but_not_what_has_arrived_since():
     watches = Changes()
     for name in ("missed-deletion", "restored", "changed", "deleted"):
         watches.on_event("Pod", "ADDED", labelled(name, 5))
@@ -166,7 +164,7 @@ def test_a_list_replaces_what_the_cache_had_but_not_what_has_arrived_since() -> 
     assert cached == {"changed": "8", "created": "10", "restored": "2"}
 
 
-def test_watch_is_deaf_after_missing_a_change_for_two_checks_until_it_catches_up() -> None:
+def test_watch_is_deaf_after_missing_a_change_for_two_checks_until_it_catches_up():
     watches = MissedEvents()
     watches.on_event("World", "", world(1))
     watches.check("World", {"u": 1})
@@ -181,7 +179,7 @@ def test_watch_is_deaf_after_missing_a_change_for_two_checks_until_it_catches_up
     assert not watches.deaf
 
 
-def test_frequently_changing_world_does_not_mark_the_watch_as_deaf() -> None:
+def test_frequently_changing_world_does_not_mark_the_watch_as_deaf():
     watches = MissedEvents()
     for version in range(2, 10):
         watches.check("World", {"u": version})

@@ -58,7 +58,7 @@ async def watching(prepare: PrepareWatch) -> AsyncIterator[Watcher]:
 
 
 @pytest.mark.parametrize("namespace", [None, "alpha", "namespaces"])
-async def test_a_new_watch_starts_from_the_list_and_a_continued_one_needs_none(namespace: str | None) -> None:
+async def test_a_new_watch_starts_from_the_list_and_a_continued_one_needs_none(namespace):
     prepare = AsyncMock(return_value="7")
     async with watching(prepare) as watcher:
         assert await watcher.watch(FIRST, namespace) == [BOOKMARK]
@@ -67,7 +67,7 @@ async def test_a_new_watch_starts_from_the_list_and_a_continued_one_needs_none(n
     prepare.assert_awaited_once_with("WorldModule", namespace)
 
 
-async def test_an_overloaded_api_server_gets_no_list_for_each_attempt() -> None:
+async def test_an_overloaded_api_server_gets_no_list_for_each_attempt():
     prepare = AsyncMock(return_value="7")
     async with watching(prepare) as watcher:
         watcher.status = 429
@@ -77,15 +77,13 @@ async def test_an_overloaded_api_server_gets_no_list_for_each_attempt() -> None:
         assert (await watcher.watch(FIRST), prepare.await_count) == ([BOOKMARK], 2)
 
 
-async def test_a_failed_list_raises_the_error_that_kopf_retries() -> None:
+async def test_a_failed_list_raises_the_error_that_kopf_retries():
     async with watching(AsyncMock(side_effect=KubernetesError("cannot decode", status=500))) as watcher:
         with pytest.raises(aiohttp.ClientConnectionError, match="cannot decode"):
             await watcher.watch(FIRST)
 
 
-async def test_kopf_gets_neither_a_deep_event_nor_an_error_that_stops_its_other_watches(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_kopf_gets_neither_a_deep_event_nor_an_error_that_stops_its_other_watches(caplog):
     async with watching(AsyncMock(return_value="7")) as watcher:
         deep = '{"object": {"spec": ' + "[" * 5000 + "]" * 5000 + ', "kind": "WorldModule"}, "type": "ADDED"}\n'
         watcher.body = deep + '{"type": "ERROR", "object": {"code": 500, "message": "cannot decode"}}\n'
@@ -94,9 +92,7 @@ async def test_kopf_gets_neither_a_deep_event_nor_an_error_that_stops_its_other_
     assert "cannot decode" in caplog.text
 
 
-async def test_the_check_names_the_address_that_does_not_answer_and_stops(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_the_check_names_the_address_that_does_not_answer_and_stops(monkeypatch, capsys):
     finished = asyncio.Event()
 
     async def hang(_request: web.Request) -> web.Response:

@@ -6,7 +6,6 @@ import json
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.equivocation import build_evidence, evidence_id
@@ -20,7 +19,7 @@ from agentworld_operator.reconcile.report import PROBLEM
 from tests.unit.operator.harness import Harness, mentioning, running
 
 
-async def test_minimal_world_becomes_ready() -> None:
+async def test_minimal_world_becomes_ready():
     harness = await running(4)
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
     status = harness.world
@@ -48,7 +47,7 @@ async def test_minimal_world_becomes_ready() -> None:
     assert (status["deadLetters"], {"replay", "alerts"} & status.keys()) == (0, set())
 
 
-async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion) -> None:
+async def test_startup_events_are_emitted_once(text_snapshot):
     harness = await running(4)
     assert len(harness.events("WorldInitialized")) == 1
     (event,) = harness.events("WriterChanged")
@@ -58,7 +57,7 @@ async def test_startup_events_are_emitted_once(text_snapshot: SnapshotAssertion)
     assert harness.events("QuorumLost") == []
 
 
-async def test_idle_world_causes_no_writes_even_after_an_operator_restart() -> None:
+async def test_idle_world_causes_no_writes_even_after_an_operator_restart():
     harness = await running(1)
     before = len(harness.kube.writes)
     harness.restart()
@@ -68,7 +67,7 @@ async def test_idle_world_causes_no_writes_even_after_an_operator_restart() -> N
     assert harness.kube.writes[before:] == []
 
 
-async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() -> None:
+async def test_stalled_world_reports_the_cause_and_causes_no_further_writes():
     harness = await running(4)
     stuck = ProgressVerdict(state="Precommits", message="waits for 1 more of 3 precommits: a, b missing", stalled=True)
     harness.nodes.progress = dict.fromkeys(["aurora-0", "aurora-1", "aurora-3"], stuck)
@@ -89,7 +88,7 @@ async def test_stalled_world_reports_the_cause_and_causes_no_further_writes() ->
     assert harness.kube.writes[before:] == [], "idle or busy is no matter for a status"
 
 
-async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rollout() -> None:
+async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rollout():
     harness = await running(1)
     lease = harness.kube.read("Lease", "aurora-replay-aurora-0")
     harness.kube.put({**lease, "metadata": {**lease["metadata"], "name": "aurora-0"}})
@@ -100,7 +99,7 @@ async def test_per_validator_lease_of_an_older_operator_is_deleted_without_a_rol
     assert harness.condition("World", "aurora", "Progressing")[0] == "False"
 
 
-async def test_busy_world_writes_only_one_status_per_ten_seconds() -> None:
+async def test_busy_world_writes_only_one_status_per_ten_seconds():
     harness = await running(4)
     harness.nodes.commit()  # The first block causes an extra write, which records the height.
     await harness.settle()
@@ -116,7 +115,7 @@ async def test_busy_world_writes_only_one_status_per_ten_seconds() -> None:
     assert {harness.status(*name)["head"]["height"] for name in names} == {harness.nodes.height}
 
 
-async def test_world_owns_every_object_that_can_be_recreated() -> None:
+async def test_world_owns_every_object_that_can_be_recreated():
     harness = await running(1)
     lasting = ("World", "Event", "PersistentVolumeClaim", "Secret")
     uid = harness.kube.read("World", "aurora")["metadata"]["uid"]
@@ -129,7 +128,7 @@ async def test_world_owns_every_object_that_can_be_recreated() -> None:
             assert owners == [uid], f"{kind} {name}"
 
 
-async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(text_snapshot: SnapshotAssertion) -> None:
+async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(text_snapshot):
     harness = await running(1)
     harness.kube.remove("World", "aurora")
     await harness.once()
@@ -147,7 +146,7 @@ async def test_orphaned_volumes_without_keys_block_a_new_world_until_deleted(tex
     assert fresh.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones() -> None:
+async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones():
     harness = await running(1)
     mine = harness.kube.objects.pop(("PersistentVolumeClaim", "default", "aurora-0"))
     old = copy.deepcopy(mine)
@@ -164,7 +163,7 @@ async def test_running_world_keeps_its_own_volumes_next_to_orphaned_ones() -> No
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_replica_field_overridden_by_the_world_template_is_reported(text_snapshot: SnapshotAssertion) -> None:
+async def test_replica_field_overridden_by_the_world_template_is_reported(text_snapshot):
     harness = await running(2)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"nodeSelector": {"disk": "fast"}, "weight": 2}})
     await harness.settle()
@@ -174,7 +173,7 @@ async def test_replica_field_overridden_by_the_world_template_is_reported(text_s
     assert [member.weight for member in harness.nodes.chain[-1].members] == [1, 2]
 
 
-async def test_cached_state_of_a_deleted_pod_is_dropped() -> None:
+async def test_cached_state_of_a_deleted_pod_is_dropped():
     harness = await running(2)
     harness.nodes.nodes["aurora-1"].image, harness.nodes.releases = "old", {"old": "0.5.0"}
     await harness.once()
@@ -184,7 +183,7 @@ async def test_cached_state_of_a_deleted_pod_is_dropped() -> None:
     assert harness.context.unsupported_nodes == {}
 
 
-async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept() -> None:
+async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept():
     harness = await running(2)
     harness.kube.merge("Service", "aurora-gateway", {"spec": {"selector": {"app": "other"}}})
     harness.kube.remove("Role", "aurora-1")
@@ -199,7 +198,7 @@ async def test_deleted_objects_are_recreated_and_foreign_fields_are_kept() -> No
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
 
 
-async def test_deleted_leader_lease_is_recreated_with_a_higher_term() -> None:
+async def test_deleted_leader_lease_is_recreated_with_a_higher_term():
     harness = await running(1)
     harness.kube.merge("Lease", "aurora-sequencer", {"spec": {"holderIdentity": "nobody", "leaseTransitions": 6}})
     await harness.settle()
@@ -209,7 +208,7 @@ async def test_deleted_leader_lease_is_recreated_with_a_higher_term() -> None:
     assert harness.world["sequencer"]["term"] == 9
 
 
-async def test_each_node_gets_a_valid_configuration() -> None:
+async def test_each_node_gets_a_valid_configuration():
     harness = await running(4, sequencer={"leaseDuration": "6s", "renewDeadline": "4s", "retryPeriod": "1s"})
     files = harness.kube.read("ConfigMap", "aurora-config")["data"]
     assert sorted(files) == [
@@ -236,7 +235,7 @@ async def test_each_node_gets_a_valid_configuration() -> None:
     assert all(peer["peer_id"].startswith("12D3Koo") for peer in peers)
 
 
-async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
+async def test_live_settings_reach_the_nodes_without_replacing_pods():
     harness = await running(1)
     pods = {name: harness.kube.read("Pod", name)["metadata"] for name in harness.kube.names("Pod")}
     revocation = {"reconcileInterval": "5s"}
@@ -252,7 +251,7 @@ async def test_live_settings_reach_the_nodes_without_replacing_pods() -> None:
         assert now["annotations"] != before["annotations"], "or the kubelet takes a minute to mount the file again"
 
 
-async def test_hibernation_stops_pods_and_keeps_data() -> None:
+async def test_hibernation_stops_pods_and_keeps_data():
     harness = await running(2)
     await harness.edit(hibernated=True)
     assert harness.kube.names("Pod") == []
@@ -262,7 +261,7 @@ async def test_hibernation_stops_pods_and_keeps_data() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_paused_world_is_observed_but_not_changed() -> None:
+async def test_paused_world_is_observed_but_not_changed():
     harness = await running(4)
     await harness.edit(paused=True)
     harness.kube.remove("Pod", "aurora-1")
@@ -286,7 +285,7 @@ async def test_paused_world_is_observed_but_not_changed() -> None:
         ({"governance": {"keys": ["nobody"]}}, "spec.governance.keys"),
     ],
 )
-async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(change: dict[str, Any], field: str) -> None:
+async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(change, field):
     harness = await running(4)
     pods = harness.uids()
     await harness.edit(**change)
@@ -300,7 +299,7 @@ async def test_invalid_spec_is_reported_and_the_running_world_is_unchanged(chang
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
-async def test_validator_with_an_invalid_spec_stays_a_member() -> None:
+async def test_validator_with_an_invalid_spec_stays_a_member():
     harness = await running(4)
     harness.kube.merge("Validator", "aurora-1", {"spec": {"weight": 0}})
     await harness.settle()
@@ -309,7 +308,7 @@ async def test_validator_with_an_invalid_spec_stays_a_member() -> None:
     assert harness.members == [f"aurora-{n}" for n in range(4)]
 
 
-async def test_new_validator_with_a_reserved_name_is_rejected(text_snapshot: SnapshotAssertion) -> None:
+async def test_new_validator_with_a_reserved_name_is_rejected(text_snapshot):
     harness = await running(1)
     config = harness.kube.read("ConfigMap", "aurora-config")["data"]
     for name in ("aurora-gateway", "aurora-observer-0", "peers", "settings"):
@@ -323,7 +322,7 @@ async def test_new_validator_with_a_reserved_name_is_rejected(text_snapshot: Sna
     assert harness.condition("World", "aurora", "Ready") == ("True", "AsExpected")
 
 
-async def test_existing_validator_may_keep_a_reserved_name() -> None:
+async def test_existing_validator_may_keep_a_reserved_name():
     harness = await running(1, gateway={"replicas": 0})
     secret = {"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "aurora-gateway-keys", "namespace": "default"}}
     secret["metadata"]["labels"] = {"agentworld.dev/world": "aurora"}
@@ -334,9 +333,7 @@ async def test_existing_validator_may_keep_a_reserved_name() -> None:
 
 
 @pytest.mark.parametrize("kind", ["gateway", "observer"])
-async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator_with_their_name(
-    kind: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator_with_their_name(kind, monkeypatch):
     harness = await running(1, gateway={"replicas": 0})
     name = f"aurora-{kind}"
     with monkeypatch.context() as earlier_release:
@@ -366,7 +363,7 @@ async def test_gateways_and_observers_do_not_overwrite_the_config_of_a_validator
         ("Pod", "v1", "aurora-0"),
     ],
 )
-async def test_foreign_object_is_never_adopted(kind: str, api_version: str, name: str) -> None:
+async def test_foreign_object_is_never_adopted(kind, api_version, name):
     harness = Harness()
     theirs = {"apiVersion": api_version, "kind": kind, "metadata": {"name": name, "namespace": "default"}, "spec": {}}
     stored = harness.kube.put(theirs)
@@ -380,7 +377,7 @@ async def test_foreign_object_is_never_adopted(kind: str, api_version: str, name
     assert len(harness.events("ForeignObject")) == 1
 
 
-async def test_missing_image_is_reported_and_the_world_recovers() -> None:
+async def test_missing_image_is_reported_and_the_world_recovers():
     harness = Harness()
     harness.nodes.image_missing = True
     await harness.edit(validators={"replicas": 2})
@@ -393,7 +390,7 @@ async def test_missing_image_is_reported_and_the_world_recovers() -> None:
     assert harness.world["phase"] == "Ready"
 
 
-async def test_pod_that_never_ran_is_replaced_immediately_when_its_template_is_fixed() -> None:
+async def test_pod_that_never_ran_is_replaced_immediately_when_its_template_is_fixed():
     harness = Harness()
     harness.nodes.image_missing = True
     await harness.edit(validators={"replicas": 1}, image={"tag": "typo"})
@@ -406,7 +403,7 @@ async def test_pod_that_never_ran_is_replaced_immediately_when_its_template_is_f
     assert harness.world["phase"] == "Ready"
 
 
-async def test_rejected_gateway_pods_are_reported_with_the_field_to_change() -> None:
+async def test_rejected_gateway_pods_are_reported_with_the_field_to_change():
     harness = await running(1)
     refusal = {"type": "ReplicaFailure", "status": "True", "message": "maximum cpu usage per Container is 500m"}
     harness.kube.merge("Deployment", "aurora-gateway", {"status": {"conditions": [refusal]}})
@@ -421,7 +418,7 @@ async def test_rejected_gateway_pods_are_reported_with_the_field_to_change() -> 
     assert harness.condition("World", "aurora", "Degraded")[0] == "False"
 
 
-async def test_lost_quorum_is_shown_in_one_event_and_in_an_annotation_until_the_world_recovers() -> None:
+async def test_lost_quorum_is_shown_in_one_event_and_in_an_annotation_until_the_world_recovers():
     harness = await running(4)
 
     def problem_lines() -> list[str]:
@@ -441,9 +438,7 @@ async def test_lost_quorum_is_shown_in_one_event_and_in_an_annotation_until_the_
     assert (harness.world["phase"], problem_lines()) == ("Ready", [""])
 
 
-async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_ready(text_snapshot):
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-1"]
     await harness.settle()
@@ -455,7 +450,7 @@ async def test_world_with_one_of_four_validators_unreachable_is_degraded_but_rea
     assert mentioning(harness.message("Validator", "aurora-1", "Ready"), "aurora-1") == text_snapshot
 
 
-async def test_validator_without_peers_reports_why_it_is_not_in_sync() -> None:
+async def test_validator_without_peers_reports_why_it_is_not_in_sync():
     harness = await running(2)
     harness.nodes.slow_sync, harness.nodes.sync_reason = ["aurora-1"], "no peer is connected: see that DNS works"
     await harness.settle()
@@ -463,7 +458,7 @@ async def test_validator_without_peers_reports_why_it_is_not_in_sync() -> None:
     assert "see that DNS works" in harness.message("Validator", "aurora-1", "Ready")
 
 
-async def test_last_known_head_is_kept_while_all_nodes_are_unreachable() -> None:
+async def test_last_known_head_is_kept_while_all_nodes_are_unreachable():
     harness = await running(1)
     harness.nodes.commit(7)
     await harness.settle()
@@ -474,7 +469,7 @@ async def test_last_known_head_is_kept_while_all_nodes_are_unreachable() -> None
     assert harness.world["phase"] == "QuorumLost"
 
 
-async def test_observers_are_created_scaled_and_removed_with_all_their_objects() -> None:
+async def test_observers_are_created_scaled_and_removed_with_all_their_objects():
     harness = await running(1)
     assert "observers" not in harness.world
 
@@ -507,7 +502,7 @@ async def test_observers_are_created_scaled_and_removed_with_all_their_objects()
     assert "aurora-observer.json" not in harness.kube.read("ConfigMap", "aurora-config")["data"]
 
 
-async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones_are_kept() -> None:
+async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones_are_kept():
     harness = await running(1)
 
     def template(**storage: Any) -> None:
@@ -532,7 +527,7 @@ async def test_claim_labels_and_annotations_follow_the_template_and_foreign_ones
 
 
 @pytest.mark.parametrize("with_status", [True, False])
-async def test_lost_genesis_is_recovered_from_the_nodes_and_never_regenerated(with_status: bool) -> None:
+async def test_lost_genesis_is_recovered_from_the_nodes_and_never_regenerated(with_status):
     harness = await running(1)
     genesis = harness.kube.read("ConfigMap", "aurora-genesis")["binaryData"]
     if not with_status:
@@ -543,7 +538,7 @@ async def test_lost_genesis_is_recovered_from_the_nodes_and_never_regenerated(wi
     assert harness.world["phase"] == "Ready"
 
 
-async def test_lost_genesis_is_reported_while_no_node_can_provide_it() -> None:
+async def test_lost_genesis_is_reported_while_no_node_can_provide_it():
     harness = await running(1)
     before = harness.world["genesisHash"]
     harness.nodes.unreachable = list(harness.nodes.nodes)
@@ -556,14 +551,14 @@ async def test_lost_genesis_is_reported_while_no_node_can_provide_it() -> None:
     assert harness.world["genesisHash"] == before
 
 
-async def test_single_validator_world_reports_that_it_tolerates_no_fault() -> None:
+async def test_single_validator_world_reports_that_it_tolerates_no_fault():
     harness = await running(1)
     assert harness.condition("World", "aurora", "FaultTolerant") == ("False", "NoFaultTolerated")
     assert harness.condition("World", "aurora", "Ready")[0] == "True"
     assert harness.kube.names("PodDisruptionBudget") == []
 
 
-async def test_lost_status_is_rebuilt() -> None:
+async def test_lost_status_is_rebuilt():
     harness = await running(1)
     before = harness.world
     harness.kube.merge("World", "aurora", {"status": None})
@@ -573,7 +568,7 @@ async def test_lost_status_is_rebuilt() -> None:
         assert after[field] == before[field]
 
 
-async def test_validator_without_a_world_reports_world_missing() -> None:
+async def test_validator_without_a_world_reports_world_missing():
     harness = Harness("elsewhere")
     harness.apply("Validator", "v", world="elsewhere")
     await harness.once()
@@ -583,7 +578,7 @@ async def test_validator_without_a_world_reports_world_missing() -> None:
     assert len(harness.kube.writes) == before
 
 
-async def test_a_validator_names_its_engine_and_is_degraded_while_that_fails() -> None:
+async def test_a_validator_names_its_engine_and_is_degraded_while_that_fails():
     harness = await running(1)
     harness.nodes.engine = "wasmtime 51.0.0 on aarch64"
     await harness.settle()
@@ -596,7 +591,7 @@ async def test_a_validator_names_its_engine_and_is_degraded_while_that_fails() -
             assert problem in harness.message(kind, name, "Degraded")
 
 
-async def test_a_world_is_degraded_while_its_beat_is_postponed() -> None:
+async def test_a_world_is_degraded_while_its_beat_is_postponed():
     harness = await running(1)
     harness.nodes.beat_problem = "the beat is postponed: it took longer than 2 s in module weather"
     await harness.settle()
@@ -625,7 +620,7 @@ def voted_twice(harness: Harness, name: str, *, signed_by: str = "") -> Equivoca
 
 
 @pytest.mark.quick
-async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event() -> None:
+async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event():
     harness = await running(4)
     found = voted_twice(harness, "aurora-2")
     harness.nodes.proofs = [found]
@@ -663,7 +658,7 @@ async def test_equivocation_evidence_is_shown_in_the_status_and_emits_one_event(
     assert harness.world["evidence"] == [shown], "what was shown stays"
 
 
-async def test_forged_equivocation_evidence_is_ignored() -> None:
+async def test_forged_equivocation_evidence_is_ignored():
     harness = await running(4)
     harness.nodes.proofs = [voted_twice(harness, "aurora-2", signed_by="aurora-1")]
     before = len(harness.kube.writes)

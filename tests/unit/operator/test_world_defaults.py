@@ -96,7 +96,7 @@ def clients(harness: Harness, name: str = "aurora-gateway") -> list[Object]:
     return harness.kube.read("NetworkPolicy", name)["spec"]["ingress"][1]["from"][2:]
 
 
-async def test_every_object_has_the_labels_when_it_is_sent_and_an_idle_world_writes_nothing() -> None:
+async def test_every_object_has_the_labels_when_it_is_sent_and_an_idle_world_writes_nothing():
     harness = Harness()
     install(harness, **EVERYTHING)
     sent = record_creations(harness)
@@ -115,7 +115,7 @@ async def test_every_object_has_the_labels_when_it_is_sent_and_an_idle_world_wri
 
 
 @pytest.mark.parametrize("hibernated", [False, True])
-async def test_labels_arrive_change_and_leave_on_every_object(hibernated: bool) -> None:
+async def test_labels_arrive_change_and_leave_on_every_object(hibernated):
     harness = await running(1, **LARGE_WORLD)
     harness.apply("World", "aurora", hibernated=hibernated)
     harness.kube.merge("Secret", "aurora-0-g1", {"metadata": {"labels": {"backup": "daily"}}})
@@ -131,7 +131,7 @@ async def test_labels_arrive_change_and_leave_on_every_object(hibernated: bool) 
     assert harness.kube.read("Secret", "aurora-0-g1")["metadata"]["labels"]["backup"] == "daily"
 
 
-async def test_labels_reach_a_build_and_leave_the_objects_of_modules(cluster: Cluster) -> None:  # noqa: F811
+async def test_labels_reach_a_build_and_leave_the_objects_of_modules(cluster):  # noqa: F811
     harness = cluster.harness
     install(harness, **METADATA, **PLACEMENT, **ONE_CORE)
     sent = record_creations(harness)
@@ -147,7 +147,7 @@ async def test_labels_reach_a_build_and_leave_the_objects_of_modules(cluster: Cl
     assert_everywhere(harness, None, None)
 
 
-async def test_a_worlds_own_labels_and_annotations_win_and_fall_back() -> None:
+async def test_a_worlds_own_labels_and_annotations_win_and_fall_back():
     harness = await start(METADATA)
     template = {"podLabels": {"team": "pods"}, "storage": {"labels": {"team": "disks"}}}
     service = {"annotations": {"example.com/contact": "bob"}}
@@ -160,7 +160,7 @@ async def test_a_worlds_own_labels_and_annotations_win_and_fall_back() -> None:
     assert_everywhere(harness, "own", "ada")
 
 
-async def test_defaults_apply_to_all_nodes_and_the_status_shows_them() -> None:
+async def test_defaults_apply_to_all_nodes_and_the_status_shows_them():
     harness = await start(EVERYTHING, observers={"replicas": 1})
     for name in ("aurora-0", "aurora-gateway", "aurora-observer"):
         spec = pod_spec(harness, name)
@@ -180,7 +180,7 @@ async def test_defaults_apply_to_all_nodes_and_the_status_shows_them() -> None:
     assert harness.kube.read("Validator", "aurora-0")["spec"] == {"world": "aurora"}
 
 
-async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_default() -> None:
+async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_default():
     own = {"resources": BUILT_IN, "nodeSelector": {}, "tolerations": [], "storage": {"storageClassName": "slow"}}
     harness = await start(EVERYTHING, validators={"template": own}, gateway={"networkPolicyPeers": []})
     harness.apply("Validator", "extra", world="aurora", nodeSelector={"pool": "own"})
@@ -195,7 +195,7 @@ async def test_an_own_value_wins_even_if_it_is_empty_or_equals_the_built_in_defa
 
 
 @pytest.mark.quick
-async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped() -> None:
+async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped():
     own = {"resources": {"limits": {"cpu": "3"}}, "nodeSelector": {"pool": "own"}}
     harness = await start(EVERYTHING, validators={"replicas": 4, "template": own})
     harness.apply("World", "aurora", validators={"replicas": 3, "template": None})
@@ -205,7 +205,7 @@ async def test_a_leaving_validator_keeps_the_values_that_the_world_has_dropped()
     assert [resources(harness, name) for name in harness.kube.names("Validator")] == [WITH_ONE_CORE] * 3
 
 
-async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_not_count() -> None:
+async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_not_count():
     harness = await start(ONE_CORE)
     harness.apply("Validator", "aurora-0", resources=BUILT_IN)
     await harness.settle()
@@ -215,9 +215,7 @@ async def test_resources_that_an_earlier_crd_stored_in_a_generated_validator_do_
 
 @pytest.mark.real_time  # The object store uses its own threads.
 @pytest.mark.parametrize("new_keys", [False, True])
-async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_cluster(
-    monkeypatch: pytest.MonkeyPatch, new_keys: bool
-) -> None:
+async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_cluster(monkeypatch, new_keys):
     before, harness, _, _ = await buckets.lost_world()
     install(before, **EVERYTHING | {"labels": {"team": "former"}})
     before.apply("Validator", "store", world="aurora", roles=["storage"])
@@ -235,7 +233,7 @@ async def test_a_restore_labels_its_objects_and_takes_no_default_from_the_lost_c
     assert [f"{obj['kind']} {obj['metadata']['name']}" for obj in unlabeled] == []
 
 
-async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy() -> None:
+async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy():
     harness = await start(EVERYTHING, gateway={"service": {"type": "NodePort"}})
     assert clients(harness) == PEERS
     await harness.edit(network={"networkPolicy": False})
@@ -251,7 +249,7 @@ async def test_admitted_clients_also_limit_an_exposed_world_and_need_no_policy()
         ({"requests": {"memory": 2**29}, "limits": {"memory": "4Gi"}}, (str(2**29), "4Gi")),
     ],
 )
-async def test_built_in_resources_never_contradict_the_chosen_ones(chosen: Object, expected: tuple[str, str]) -> None:
+async def test_built_in_resources_never_contradict_the_chosen_ones(chosen, expected):
     harness = Harness()
     install(harness, resources=chosen)
     harness.apply("World", "aurora")
@@ -260,7 +258,7 @@ async def test_built_in_resources_never_contradict_the_chosen_ones(chosen: Objec
     assert (merged["requests"]["memory"], merged["limits"]["memory"]) == expected
 
 
-async def test_a_change_respects_a_paused_update_and_then_replaces_one_validator_at_a_time() -> None:
+async def test_a_change_respects_a_paused_update_and_then_replaces_one_validator_at_a_time():
     harness = await running(2)
     names = [f"aurora-{number}" for number in range(2)]
     harness.apply("World", "aurora", updateStrategy={"pause": True})
@@ -274,7 +272,7 @@ async def test_a_change_respects_a_paused_update_and_then_replaces_one_validator
     assert all(f"create Pod {name}.canary" in harness.kube.writes for name in names)
 
 
-async def test_a_storage_class_applies_only_to_new_volumes_and_replaces_no_pod() -> None:
+async def test_a_storage_class_applies_only_to_new_volumes_and_replaces_no_pod():
     harness = await running(1)
     writes = len(harness.kube.writes)
     install(harness, storageClassName="fast", networkPolicyPeers=PEERS)
@@ -287,12 +285,12 @@ async def test_a_storage_class_applies_only_to_new_volumes_and_replaces_no_pod()
 
 
 @pytest.mark.parametrize("value", ["{", "[]", '{"lables": {}}', '{"labels": {"agentworld.dev/world": "other"}}'])
-def test_operator_refuses_invalid_defaults(value: str) -> None:
+def test_operator_refuses_invalid_defaults(value):
     with pytest.raises(InvalidField, match=r"WORLD_DEFAULTS.*worldDefaults"):
         settings_from({"WORLD_DEFAULTS": value})
 
 
-async def test_defaults_follow_the_active_manifests_while_an_edit_is_refused() -> None:
+async def test_defaults_follow_the_active_manifests_while_an_edit_is_refused():
     harness = await start(METADATA, validators={"template": {"tolerations": []}})
     harness.apply("Validator", "store", world="aurora", roles=["storage"], nodeSelector={})
     await harness.settle()

@@ -1,7 +1,5 @@
 """Tests of what the MembershipKeys show while ``spec.validators.keyRotation`` of the World schedules them."""
 
-from __future__ import annotations
-
 from agentworld_operator.resources.status import milliseconds_of
 from tests.unit.operator.harness import Harness, running
 
@@ -17,7 +15,7 @@ def rotating(harness: Harness) -> list[str]:
     return [name for name in NAMES if harness.condition("MembershipKey", name, "Rotating")[0] == "True"]
 
 
-async def test_schedule_shows_in_the_keys_until_it_is_removed_and_changes_no_other_object() -> None:
+async def test_schedule_shows_in_the_keys_until_it_is_removed_and_changes_no_other_object():
     harness = await running(4)
     before = len(harness.kube.writes)
     await harness.edit(validators={"keyRotation": {"interval": "720h"}})
@@ -33,7 +31,7 @@ async def test_schedule_shows_in_the_keys_until_it_is_removed_and_changes_no_oth
     assert not [write for write in harness.kube.writes[before:] if "Pod" in str(write)]
 
 
-async def test_keys_that_fell_due_in_hibernation_rotate_one_at_a_time() -> None:
+async def test_keys_that_fell_due_in_hibernation_rotate_one_at_a_time():
     harness = await running(4)
     await harness.edit(validators={"keyRotation": {"interval": "720h"}}, hibernated=True)
     harness.now_ms += 99 * DAY_MS

@@ -1,7 +1,5 @@
 """The metric of the Worlds' conditions, on which the alerting rules rely."""
 
-from __future__ import annotations
-
 import asyncio
 from collections import Counter
 
@@ -27,7 +25,7 @@ def conditions(operator: Controller) -> dict[str, tuple[str, str]]:
     return {row["condition"]: (row["status"], row["reason"]) for row in rows}
 
 
-async def test_only_the_leader_reports_conditions_until_the_world_is_deleted() -> None:
+async def test_only_the_leader_reports_conditions_until_the_world_is_deleted():
     harness = await running(1)
     async with operating(harness) as leader:
         await reconciled(leader)
@@ -43,7 +41,7 @@ async def test_only_the_leader_reports_conditions_until_the_world_is_deleted() -
         assert samples(leader, "leader")[0].value == 1
 
 
-async def test_new_leader_does_not_report_a_stored_status_as_healthy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_new_leader_does_not_report_a_stored_status_as_healthy(monkeypatch):
     harness = await running(1)
     monkeypatch.setattr("agentworld_operator.controller.reconcile_world", lambda *_: asyncio.Event().wait())
     async with operating(harness) as operator:

@@ -6,7 +6,6 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
@@ -29,7 +28,7 @@ def use(folder: Path, code: bytes | None = None) -> None:
     assert run(WasmSandbox(folder), code or module(), b"hello").output == b"hello"
 
 
-def test_a_second_sandbox_uses_the_cache_while_only_the_owner_has_access(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_second_sandbox_uses_the_cache_while_only_the_owner_has_access(tmp_path, compiled):
     folder = tmp_path / "deep" / "cache"
     assert run(WasmSandbox(folder), module(), b"hello") == run(WasmSandbox(folder), module(), b"hello")
     assert compiled == [content_id(module())]
@@ -39,7 +38,7 @@ def test_a_second_sandbox_uses_the_cache_while_only_the_owner_has_access(tmp_pat
     assert (stat.S_IMODE(folder.stat().st_mode), len(compiled)) == (0o700, 2)
 
 
-def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path, compiled):
     folder = tmp_path / "cache"
     use(folder)
     only_file(folder).unlink()
@@ -52,7 +51,7 @@ def test_a_deleted_cache_file_or_directory_causes_a_recompilation(tmp_path: Path
     assert len(compiled) == 3
 
 
-def test_a_cached_module_must_still_pass_the_structural_checks(tmp_path: Path) -> None:
+def test_a_cached_module_must_still_pass_the_structural_checks(tmp_path):
     engine, invalid = Engine(parallel_calls=1), b"not WebAssembly"
     cache = MachineCodeCache(tmp_path / "cache", engine_id=engine.engine_id, limit_bytes=2**30)
     cache.put(content_id(invalid), engine.compile(module())[1])
@@ -60,7 +59,7 @@ def test_a_cached_module_must_still_pass_the_structural_checks(tmp_path: Path) -
         WasmSandbox(tmp_path / "cache").check(invalid, ("reduce",))
 
 
-def test_a_corrupt_cache_file_is_detected_and_replaced(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_corrupt_cache_file_is_detected_and_replaced(tmp_path, compiled):
     folder = tmp_path / "cache"
     use(folder)
     good = only_file(folder).read_bytes()
@@ -82,7 +81,7 @@ def test_a_corrupt_cache_file_is_detected_and_replaced(tmp_path: Path, compiled:
     assert len(compiled) == 2
 
 
-def test_an_entry_of_another_module_or_engine_is_not_used(tmp_path: Path) -> None:
+def test_an_entry_of_another_module_or_engine_is_not_used(tmp_path):
     cache = MachineCodeCache(tmp_path / "cache", engine_id="a" * 64, limit_bytes=2**20)
     cache.put("1" * 64, b"form")
     only_file(tmp_path / "cache").rename(tmp_path / "cache" / only_file(tmp_path / "cache").name.replace("1", "2"))
@@ -92,7 +91,7 @@ def test_an_entry_of_another_module_or_engine_is_not_used(tmp_path: Path) -> Non
     assert cache.get("1" * 64) == b"form"
 
 
-def test_an_entry_that_the_engine_rejects_is_recompiled(tmp_path: Path, compiled: list[str]) -> None:
+def test_an_entry_that_the_engine_rejects_is_recompiled(tmp_path, compiled):
     folder = tmp_path / "cache"
     cache = MachineCodeCache(folder, engine_id=Engine(parallel_calls=1).engine_id, limit_bytes=2**30)
     cache.put(content_id(module()), b"sealed as it should be, but no machine code")
@@ -101,7 +100,7 @@ def test_an_entry_that_the_engine_rejects_is_recompiled(tmp_path: Path, compiled
     assert compiled == [content_id(module())]
 
 
-def test_a_group_writable_file_a_symlink_or_a_fifo_is_not_loaded(tmp_path: Path, compiled: list[str]) -> None:
+def test_a_group_writable_file_a_symlink_or_a_fifo_is_not_loaded(tmp_path, compiled):
     folder = tmp_path / "cache"
     use(folder)
     only_file(folder).chmod(0o620)
@@ -119,8 +118,8 @@ def test_a_group_writable_file_a_symlink_or_a_fifo_is_not_loaded(tmp_path: Path,
 
 
 def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, compiled: list[str], text_snapshot: SnapshotAssertion
-) -> None:
+    tmp_path, monkeypatch, compiled, text_snapshot
+):
     (tmp_path / "file").write_text("")
     (tmp_path / "real").mkdir()
     (tmp_path / "link").symlink_to(tmp_path / "real")
@@ -137,7 +136,7 @@ def test_an_unusable_cache_path_is_replaced_or_skipped_and_a_foreign_owner_is_re
     assert caught.value.message == text_snapshot
 
 
-def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(tmp_path: Path) -> None:
+def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(tmp_path):
     folder = tmp_path / "cache"
     cache = MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=3500)
     for number in range(3):
@@ -150,7 +149,7 @@ def test_the_cache_size_is_limited_and_the_least_recently_used_entry_is_evicted(
     assert sorted(path.name[0] for path in folder.iterdir()) == ["0", "2", "3"]
 
 
-def test_files_and_directories_of_the_user_are_neither_evicted_nor_an_obstacle(tmp_path: Path) -> None:
+def test_files_and_directories_of_the_user_are_neither_evicted_nor_an_obstacle(tmp_path):
     folder = tmp_path / "cache"
     (folder / "notes").mkdir(parents=True)
     (folder / ".keep").write_bytes(bytes(5000))
@@ -161,7 +160,7 @@ def test_files_and_directories_of_the_user_are_neither_evicted_nor_an_obstacle(t
     assert (cache.get("0" * 64), (folder / "notes").exists(), (folder / ".keep").exists()) == (bytes(1000), True, True)
 
 
-def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path: Path) -> None:
+def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path):
     folder = tmp_path / "cache"
     MachineCodeCache(folder, engine_id="e" * 64, limit_bytes=100)
     (folder / ".abc.native.12345678").write_bytes(b"half")
@@ -172,7 +171,7 @@ def test_a_temporary_file_of_an_interrupted_write_is_removed(tmp_path: Path) -> 
     assert list(folder.iterdir()) == []
 
 
-def test_a_call_succeeds_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_call_succeeds_if_the_disk_is_full(tmp_path, monkeypatch):
     sandbox = WasmSandbox(tmp_path / "cache")
 
     def full(*_: object) -> None:
@@ -184,7 +183,7 @@ def test_a_call_succeeds_if_the_disk_is_full(tmp_path: Path, monkeypatch: pytest
 
 
 @pytest.mark.slow
-def test_two_sandboxes_can_share_a_cache_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_two_sandboxes_can_share_a_cache_directory(tmp_path, monkeypatch):
     monkeypatch.setattr(sandbox_module, "CACHED_MODULES", 1)
     monkeypatch.setattr(sandbox_module, "DISK_CACHE_BYTES", 40_000)
     codes = [module(f"(drop (i32.const {n})) (call $pack (local.get $at) (local.get $len))") for n in range(4)]

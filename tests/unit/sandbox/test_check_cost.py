@@ -5,7 +5,6 @@ from contextlib import suppress
 import pytest
 
 from agentworld_core.world.modules.sandbox import InvalidModule
-from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.wat import module
 from tests.work import count_lines
 
@@ -13,7 +12,7 @@ EMPTY_SECTIONS = b"\0\1\0" * 1000
 
 
 @pytest.mark.parametrize("code", [module(), module(alloc="")], ids=["valid", "without alloc"])
-def test_the_second_check_of_an_artifact_does_not_read_or_compile_it(sandbox: WasmSandbox, code: bytes) -> None:
+def test_the_second_check_of_an_artifact_does_not_read_or_compile_it(sandbox, code):
     def check() -> None:
         with suppress(InvalidModule):
             sandbox.check(code + EMPTY_SECTIONS, ("reduce",))
@@ -22,7 +21,7 @@ def test_the_second_check_of_an_artifact_does_not_read_or_compile_it(sandbox: Wa
     assert count_lines(check) < 100
 
 
-def test_a_refused_artifact_is_refused_again_with_the_same_error(sandbox: WasmSandbox) -> None:
+def test_a_refused_artifact_is_refused_again_with_the_same_error(sandbox):
     errors = []
     for _ in range(2):
         with pytest.raises(InvalidModule) as raised:

@@ -79,13 +79,13 @@ def call(script: CompiledScript, number: int) -> Any:
 
 
 @pytest.mark.parametrize("expression", EXPRESSIONS)
-def test_a_loop_frees_its_garbage_and_keeps_its_results(script: CompiledScript, expression: str) -> None:
+def test_a_loop_frees_its_garbage_and_keeps_its_results(script, expression):
     names: dict[str, Any] = {}
     exec(f"{HELPERS}\nresult = {expression}", names)
     assert call(script, EXPRESSIONS.index(expression)) == names["result"]
 
 
-def test_objects_in_use_fill_the_memory_and_the_error_names_the_line(script: CompiledScript) -> None:
+def test_objects_in_use_fill_the_memory_and_the_error_names_the_line(script):
     with pytest.raises(CallFailed) as caught:
         call(script, len(EXPRESSIONS))
     line = HELPERS.count("\n") + 3 * len(EXPRESSIONS) + 5

@@ -93,7 +93,7 @@ class Example:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_an_artifact_matches_its_manifest_and_traps_on_a_malformed_input(sandbox: WasmSandbox, name: str) -> None:
+def test_an_artifact_matches_its_manifest_and_traps_on_a_malformed_input(sandbox, name):
     example = Example(sandbox, name)
     assert example.manifest["wasm_hash"] == content_id(example.code)
     assert example.manifest["interface_version"] == "wasm-1"
@@ -105,7 +105,7 @@ def test_an_artifact_matches_its_manifest_and_traps_on_a_malformed_input(sandbox
         assert caught.value.reason_code == "trap"
 
 
-def test_the_counter_adds_to_its_total_and_emits_each_change(sandbox: WasmSandbox) -> None:
+def test_the_counter_adds_to_its_total_and_emits_each_change(sandbox):
     counter = Example(sandbox, "counter")
     assert counter.act("counter.add", {"by": 5}) == [("counter.changed", {"by": 5, "actor": "alice", "total": 5})]
     assert counter.act("counter.add", {"by": -7}, "bob") == [
@@ -115,13 +115,13 @@ def test_the_counter_adds_to_its_total_and_emits_each_change(sandbox: WasmSandbo
 
 
 @pytest.mark.parametrize("by", [None, "5", 1_000_001, -1_000_001, 2**63, -(2**63), [5], {"by": 5}, b"\5", True])
-def test_the_counter_refuses_anything_but_a_small_integer(sandbox: WasmSandbox, by: Any) -> None:
+def test_the_counter_refuses_anything_but_a_small_integer(sandbox, by):
     counter = Example(sandbox, "counter")
     refusal = counter.refusal("counter.add", {"by": by, "more": [1, {"x": [b"", None, False]}]})
     assert refusal == "by must be an integer within 1000000 of 0"
 
 
-def test_the_counter_does_not_overflow(sandbox: WasmSandbox) -> None:
+def test_the_counter_does_not_overflow(sandbox):
     counter = Example(sandbox, "counter")
     counter.state = encode_value([2**63 - 3, 1])
     assert counter.act("counter.add", {"by": 2})[0][1]["total"] == 2**63 - 1
@@ -145,9 +145,7 @@ def some_actions(name: str, generator: random.Random) -> tuple[str, Any]:
 
 @pytest.mark.parametrize("name", ["counter", "gatekeeper"])
 @pytest.mark.parametrize("count", [1, 2, 23, 24, 300])
-def test_a_batch_gives_the_same_outputs_as_single_calls_with_less_fuel(
-    sandbox: WasmSandbox, name: str, count: int
-) -> None:
+def test_a_batch_gives_the_same_outputs_as_single_calls_with_less_fuel(sandbox, name, count):
     example, generator = Example(sandbox, name), random.Random(count)
     first = example.state = encode_value([2**63 - 3, 1]) if name == "counter" and count == 23 else b""
     inputs, outputs, fuel = [], [], 0
@@ -164,7 +162,7 @@ def test_a_batch_gives_the_same_outputs_as_single_calls_with_less_fuel(
 
 
 @pytest.mark.parametrize("name", ["counter", "gatekeeper"])
-def test_a_malformed_batch_traps(sandbox: WasmSandbox, name: str) -> None:
+def test_a_malformed_batch_traps(sandbox, name):
     example = Example(sandbox, name)
     good: Any = decode_value(example.input(*some_actions(name, random.Random(1))))
     for items in ({}, {"actions": 1}, {"actions": [1]}, {"events": [b""]}, {"actions": [b"\xa0"]}):
@@ -195,7 +193,7 @@ AW_ENTRIES(reduce, reduce_batch, add)
 
 
 @pytest.mark.skipif(shutil.which("clang-19") is None, reason="needs `apt-get install clang-19 lld-19`")
-def test_the_c_sdk_reverts_the_state_changes_of_a_refused_batch_item(sandbox: WasmSandbox, tmp_path: Path) -> None:
+def test_the_c_sdk_reverts_the_state_changes_of_a_refused_batch_item(sandbox, tmp_path):
     (tmp_path / "untidy.c").write_text(UNTIDY)
     flags = ("--target=wasm32", "-Os", "-ffreestanding", "-fno-builtin", "-nostdlib", "-Wl,--no-entry,--stack-first")
     files = ("-o", tmp_path / "untidy.wasm", tmp_path / "untidy.c")
@@ -241,13 +239,13 @@ def test_the_gatekeeper_allows_actions_and_sets_their_cost(sandbox, kind, payloa
     assert (decided["verdict"], decided["cost"], "override_action" in decided) == ("allow", cost, False)
 
 
-def test_the_gatekeeper_clamps_a_move_to_the_border(sandbox: WasmSandbox) -> None:
+def test_the_gatekeeper_clamps_a_move_to_the_border(sandbox):
     decided = decision(sandbox, "agent.move", {"to": [2**53 - 1, -1001]})
     assert decided["verdict"] == "modify"
     assert decided["override_action"] == {"kind": "agent.move", "payload": {"to": [1000, -1000]}}
 
 
-def test_the_gatekeeper_refuses_a_message_that_is_too_long_or_not_text(sandbox: WasmSandbox) -> None:
+def test_the_gatekeeper_refuses_a_message_that_is_too_long_or_not_text(sandbox):
     for body, reason in (("x" * 281, "a message may have 280 bytes"), ({"x": 1}, "a message must be text")):
         assert Example(sandbox, "gatekeeper").refusal("message.send", {"to": "bob", "body": body}) == reason
 
@@ -282,7 +280,7 @@ class Market:
         )
 
 
-def test_the_market_matches_orders_by_price_and_then_by_age() -> None:
+def test_the_market_matches_orders_by_price_and_then_by_age():
     market = Market("alice", "bob", "carol", "dave")
     for name, price in (("alice", 5), ("bob", 4), ("carol", 4)):
         market.do(name, "market.sell", amount=10, price=price)
@@ -299,7 +297,7 @@ def test_the_market_matches_orders_by_price_and_then_by_age() -> None:
     assert trades == [("bob", 3), ("carol", 3), ("alice", 2)]
 
 
-def test_the_market_reserves_the_funds_of_an_order_and_refunds_them_on_cancel() -> None:
+def test_the_market_reserves_the_funds_of_an_order_and_refunds_them_on_cancel():
     market = Market("alice", "bob")
     order = market.do("alice", "market.buy", amount=100, price=10)
     assert market.do("alice", "market.buy", amount=1, price=1) == "has not so many coins"
@@ -325,9 +323,7 @@ def test_the_market_reserves_the_funds_of_an_order_and_refunds_them_on_cancel() 
         ("market.cancel", {"order": 0}, "alice", "name of an order"),
     ],
 )
-def test_the_market_refuses_an_invalid_action_and_changes_nothing(
-    kind: str, payload: Any, actor: str, reason: str
-) -> None:
+def test_the_market_refuses_an_invalid_action_and_changes_nothing(kind, payload, actor, reason):
     market = Market("alice")
     market.agents["mallory"] = market.world.agent("mallory")
     before = market.books()
@@ -336,7 +332,7 @@ def test_the_market_refuses_an_invalid_action_and_changes_nothing(
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_the_market_conserves_coins_and_goods(seed: int) -> None:
+def test_the_market_conserves_coins_and_goods(seed):
     print(f"seed {seed}")
     generator = random.Random(seed)
     names = [f"agent-{number}" for number in range(12)]
@@ -359,7 +355,7 @@ def test_the_market_conserves_coins_and_goods(seed: int) -> None:
 
 
 @pytest.mark.parametrize(("first", "then", "left"), [("sell", "buy", (968, 131)), ("buy", "sell", (1031, 68))])
-def test_the_market_matches_one_order_with_at_most_32_others(first: str, then: str, left: tuple[int, int]) -> None:
+def test_the_market_matches_one_order_with_at_most_32_others(first, then, left):
     names = [f"{number:03}-{'x' * 59}" for number in range(40)]
     market = Market(*names)
     market.world.step([market.action(name, f"market.{first}", amount=1, price=1) for name in names])
@@ -371,7 +367,7 @@ def test_the_market_matches_one_order_with_at_most_32_others(first: str, then: s
     assert (accounts[names[0]], len(orders)) == (left, 8)
 
 
-def test_the_typescript_purse_pays_only_nearby_agents_and_ranks_the_richest() -> None:
+def test_the_typescript_purse_pays_only_nearby_agents_and_ranks_the_richest():
     world = World([FOLDER / "typescript" / "purse.wasm"], strict=False)
     ada, bob, eve = world.agent("ada"), world.agent("bob", 3, 4), world.agent("eve", 4, 4)
     for _ in range(2):
@@ -390,7 +386,7 @@ def test_the_typescript_purse_pays_only_nearby_agents_and_ranks_the_richest() ->
             ada.act("purse.pay", **payload)
 
 
-def test_the_typescript_purse_finds_the_ten_richest_among_many_agents() -> None:
+def test_the_typescript_purse_finds_the_ten_richest_among_many_agents():
     world = World([FOLDER / "typescript" / "purse.wasm"])
     bank, *others = world.agents(["bank", *(f"agent-{number:03}" for number in range(100))], 7, 7)
     world.step([agent.action("purse.pay", to="bank", amount=1 + number % 50) for number, agent in enumerate(others)])

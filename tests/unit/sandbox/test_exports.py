@@ -12,7 +12,6 @@ from agentworld_core.world.modules.sandbox import (
     check_exports,
     initial_state,
 )
-from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.test_validation import MEMORY, REDUCE
 from tests.unit.sandbox.wat import BUMP, module, wasm
 
@@ -29,13 +28,13 @@ def verdict(check: object, code: bytes, *entries: str) -> tuple[str, str] | None
     return None
 
 
-def test_both_checks_accept_another_entry_but_not_alloc(sandbox: WasmSandbox) -> None:
+def test_both_checks_accept_another_entry_but_not_alloc(sandbox):
     code = (EXAMPLES / "gatekeeper" / "gatekeeper.wasm").read_bytes()
     assert verdict(check_exports, code, "call") is verdict(sandbox.check, code, "call") is None
     assert verdict(check_exports, module(), "alloc") == verdict(sandbox.check, module(), "alloc") is not None
 
 
-def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(sandbox: WasmSandbox) -> None:
+def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(sandbox):
     code = (EXAMPLES / "counter" / "counter.wasm").read_bytes()
     assert initial_state(code) == initial_state(b"no module") == b""
     for state in (b"7", bytes(MAX_STATE_BYTES), bytes(MAX_STATE_BYTES + 1)):
@@ -61,12 +60,12 @@ def test_the_initial_state_is_read_from_a_custom_section_within_the_size_limit(s
         f'(module (type (func (param funcref))) {MEMORY} {BUMP} {REDUCE} (func (export "é")))',
     ],
 )
-def test_the_static_check_and_the_engine_give_the_same_verdict(sandbox: WasmSandbox, text: str) -> None:
+def test_the_static_check_and_the_engine_give_the_same_verdict(sandbox, text):
     code = wasm(text)
     assert verdict(check_exports, code, "reduce") == verdict(sandbox.check, code, "reduce")
 
 
-def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox: WasmSandbox) -> None:
+def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox):
     code, drawn = module(), random.Random(7)
     for size in range(len(code)):
         if verdict(check_exports, code[:size], "reduce") is None:
@@ -78,7 +77,7 @@ def test_truncated_or_mutated_code_raises_only_invalid_module(sandbox: WasmSandb
         verdict(check_exports, bytes(mutated), "reduce")
 
 
-def test_the_static_check_accepts_every_mutated_module_that_the_engine_accepts(sandbox: WasmSandbox) -> None:
+def test_the_static_check_accepts_every_mutated_module_that_the_engine_accepts(sandbox):
     """Otherwise the static check could keep a world from using a module that its nodes can run."""
     code, drawn = module(), random.Random(11)
     taken = 0

@@ -46,11 +46,11 @@ def module_with_failure_text(
         (b"\xed\xa0\x80", ""),
     ],
 )
-def test_the_failure_text_must_be_utf_8_and_is_cut_to_its_last_512_bytes(text: bytes, read: str) -> None:
+def test_the_failure_text_must_be_utf_8_and_is_cut_to_its_last_512_bytes(text, read):
     assert failure(module_with_failure_text(text)).text == read
 
 
-def test_a_failure_text_outside_the_memory_is_ignored() -> None:
+def test_a_failure_text_outside_the_memory_is_ignored():
     assert failure(module_with_failure_text(b"end", at=END - 3)).text == "end"
     for place, length in ((END - 3, 4), (2**32 - 1, 2**32 - 1), (0, 2**32 - 1)):
         assert failure(module_with_failure_text(b"", at=place, length=length)).text == ""
@@ -59,12 +59,12 @@ def test_a_failure_text_outside_the_memory_is_ignored() -> None:
 
 
 @pytest.mark.parametrize("kind", ["(mut i32) (i32.const 64)", "i64 (i64.const 64)"])
-def test_a_failure_export_of_the_wrong_type_is_ignored(kind: str) -> None:
+def test_a_failure_export_of_the_wrong_type_is_ignored(kind):
     assert failure(module("(unreachable)", extra=f'(global (export "failure") {kind})')).text == ""
     assert failure(module("(unreachable)", extra='(func (export "failure"))')).text == ""
 
 
-def test_only_an_explicit_unreachable_trap_has_a_failure_text_and_the_fuel_used() -> None:
+def test_only_an_explicit_unreachable_trap_has_a_failure_text_and_the_fuel_used():
     used = [failure(module(f"{'(drop (i32.const 1))' * count} (unreachable)")).fuel_used or 0 for count in (1, 8)]
     assert 0 < used[0] == used[1] - 7
     for body in ("(i64.load (i32.const -1))", "(i64.div_s (i64.const 1) (i64.const 0))"):
@@ -72,7 +72,7 @@ def test_only_an_explicit_unreachable_trap_has_a_failure_text_and_the_fuel_used(
         assert (trap.text, trap.fuel_used) == ("", None)
 
 
-def test_the_message_names_the_functions_on_the_stack_if_requested() -> None:
+def test_the_message_names_the_functions_on_the_stack_if_requested():
     code = module("(call $inner) (i64.const 0)", extra="(func $inner (unreachable))")
     assert failure(code).message == "unreachable"
     assert failure(code, names_functions=True).message == "unreachable in inner, called by reduce"

@@ -13,7 +13,6 @@ from agentworld_core.messages import MAX_CODE_BYTES
 from agentworld_core.world.modules import sandbox as structure
 from agentworld_core.world.modules.manifest import SYSTEM_LIMITS
 from agentworld_core.world.modules.sandbox import FAILURE_CODES, CallLimits, ModuleCall
-from agentworld_sandbox import WasmSandbox
 from tests.unit.sandbox.wat import module, run
 
 ROOT = Path(__file__).parents[3]
@@ -27,7 +26,7 @@ def shown(what: str) -> str:
     return found[1]
 
 
-def test_the_counter_gives_the_output_that_the_guide_shows(sandbox: WasmSandbox) -> None:
+def test_the_counter_gives_the_output_that_the_guide_shows(sandbox):
     assert shown("input") == (COUNTER / "input.json").read_text(encoding="utf-8")
     code = (COUNTER / "counter.wasm").read_bytes()
     sandbox.load(content_id(code), code)
@@ -42,7 +41,7 @@ def test_the_counter_gives_the_output_that_the_guide_shows(sandbox: WasmSandbox)
     assert result.fuel_used == 19_144
 
 
-def test_the_guide_states_the_actual_limits() -> None:
+def test_the_guide_states_the_actual_limits():
     for words in (
         f"at most {SYSTEM_LIMITS.max_gas:,}",
         f"at most {structure.MAX_MEMORY_BYTES >> 20} MiB",
@@ -78,7 +77,7 @@ COSTS = {
 
 
 @pytest.mark.parametrize("instructions", COSTS)
-def test_the_fuel_costs_of_instructions_are_unchanged(sandbox: WasmSandbox, instructions: str) -> None:
+def test_the_fuel_costs_of_instructions_are_unchanged(sandbox, instructions):
     """Fuel costs are part of consensus, so do not just update the numbers.
 
     Nodes with different costs compute different blocks, which splits a world during a rolling upgrade.

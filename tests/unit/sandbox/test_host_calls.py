@@ -76,7 +76,7 @@ def create_call(
     return ModuleCall(artifact=content_id(HOST_CALLER), entry=entry, input=data, **{"limits": LIMITS, **more})
 
 
-def test_a_read_and_a_scan_copy_their_answer_and_cost_fuel(sandbox: WasmSandbox) -> None:
+def test_a_read_and_a_scan_copy_their_answer_and_cost_fuel(sandbox):
     world = RecordingState()
     result = sandbox.call(create_call(sandbox, "read", 0, 7, 100, 9, world=world))
     assert (result.output[100:105], result.output[1020:], world.asked) == (b"three", b"\5\0\0\0", [b"row/a/3"])
@@ -85,7 +85,7 @@ def test_a_read_and_a_scan_copy_their_answer_and_cost_fuel(sandbox: WasmSandbox)
     assert result.fuel_used > READ_FUEL * 7 // 5
 
 
-def test_random_host_calls_fail_cleanly_or_need_exactly_their_fuel(sandbox: WasmSandbox) -> None:
+def test_random_host_calls_fail_cleanly_or_need_exactly_their_fuel(sandbox):
     choose = random.Random(5)
     kinds = set()
     for _ in range(1500):
@@ -111,13 +111,13 @@ def test_random_host_calls_fail_cleanly_or_need_exactly_their_fuel(sandbox: Wasm
 
 
 @pytest.mark.parametrize("error", [ValueError("no"), KeyboardInterrupt(), CallFailed("trap", "no"), TimeoutError()])
-def test_an_exception_in_a_read_propagates_to_the_caller(sandbox: WasmSandbox, error: BaseException) -> None:
+def test_an_exception_in_a_read_propagates_to_the_caller(sandbox, error):
     with pytest.raises(type(error)) as caught:
         sandbox.call(create_call(sandbox, "read", 0, 7, 100, 9, world=RecordingState(error)))
     assert caught.value is error
 
 
-def test_concurrent_calls_each_read_their_own_world(sandbox: WasmSandbox) -> None:
+def test_concurrent_calls_each_read_their_own_world(sandbox):
     class Own(RecordingState):
         def read(self, key: bytes) -> bytes:
             return b"%d" % threading.get_ident()
@@ -131,7 +131,7 @@ def test_concurrent_calls_each_read_their_own_world(sandbox: WasmSandbox) -> Non
 
 
 @needs_linux("/proc")
-def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
+def test_calls_leak_no_references_or_memory(sandbox):
     """A leaked store would also occupy one of the few instance slots."""
     world, failing = RecordingState(), RecordingState(RuntimeError())
     calls = [
@@ -161,7 +161,7 @@ def test_calls_leak_no_references_or_memory(sandbox: WasmSandbox) -> None:
     assert sandbox.call(calls[0]).output
 
 
-def test_an_overlong_key_is_copied_only_up_to_one_byte_beyond_the_limit(sandbox: WasmSandbox) -> None:
+def test_an_overlong_key_is_copied_only_up_to_one_byte_beyond_the_limit(sandbox):
     world, some = RecordingState(), bytes(MAX_KEY_BYTES + 1)
     outcome(sandbox, create_call(sandbox, "read", 30_000, 30_000, 100, 9, world=world))
     outcome(sandbox, create_call(sandbox, "scan", 30_000, 30_000, 30_000, 20_000, 100, 8, world=world))

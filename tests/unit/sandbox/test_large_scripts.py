@@ -1,7 +1,6 @@
 """The work of a build grows linearly, and each limit of a script has an error whose advice works."""
 
 import functools
-from collections.abc import Callable
 
 import pytest
 import wasmtime
@@ -45,7 +44,7 @@ def boot(body: str) -> bytes:
 
 
 @pytest.mark.parametrize("table", TABLES)
-def test_the_fuel_of_a_build_grows_linearly(table: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_fuel_of_a_build_grows_linearly(table, monkeypatch):
     stores, create_store = list[wasmtime.Store](), wasmtime.Store
     monkeypatch.setattr(wasmtime, "Store", lambda engine: stores.append(create_store(engine)) or stores[-1])
     monkeypatch.setattr(build_limits, "find_build_fuel", lambda _: 10**10)
@@ -59,7 +58,7 @@ def test_the_fuel_of_a_build_grows_linearly(table: str, monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("shape", SHAPES)
-def test_the_checks_of_a_build_grow_linearly(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_checks_of_a_build_grow_linearly(shape, monkeypatch):
     monkeypatch.setattr("agentworld_sandbox.lost_writes._SPARE_NODES", 0)
 
     def measure(count: int) -> int:
@@ -70,7 +69,7 @@ def test_the_checks_of_a_build_grow_linearly(shape: str, monkeypatch: pytest.Mon
     assert large - empty < 4.3 * (small - empty)
 
 
-def test_the_strings_of_a_large_table_do_not_slow_a_call() -> None:
+def test_the_strings_of_a_large_table_do_not_slow_a_call():
     action = {"kind": "net.go", "payload": {"to": ["w19999", "other"]}, "actor_id": "ada", "action_id": "5f" * 32}
     data = encode_value({"ctx": {"time_ms": 1, "chance": bytes(32)}, "state": b"", "action": encode_value(action)})
     small, large = (scripts.call(boot(TABLES["strings"](count)), data) for count in (1, 20_000))
@@ -78,12 +77,12 @@ def test_the_strings_of_a_large_table_do_not_slow_a_call() -> None:
     assert large.fuel_used < 1.2 * small.fuel_used
 
 
-def test_a_table_may_have_more_entries_and_strings_than_16_bits_count() -> None:
+def test_a_table_may_have_more_entries_and_strings_than_16_bits_count():
     table = f"TABLE = {[f'{n:x}' for n in range(66_000)]}\nclass Late: pass\n"
     boot(f"{table}assert (TABLE[0], TABLE[-1], len(TABLE), Late.__name__) == ('0', '101cf', 66_000, 'Late')\n")
 
 
-def test_sparse_data_stays_within_the_limit_of_segments() -> None:
+def test_sparse_data_stays_within_the_limit_of_segments():
     memory = (b"\x07" + bytes(63)) * 16_384
     code = with_memory(load_interpreter()[2], memory, without=frozenset(), aliases={}, imports=True, custom={})
     assert code.count(b"\x0b\x01\x07") < MAX_SEGMENTS
@@ -109,14 +108,14 @@ def register(kinds: str) -> str:
     ],
     ids=["loop", "source", "code", "heap", "dicts", "kinds"],
 )
-def test_an_exceeded_limit_is_named(write: Callable[[], str], message: str, advised: str) -> None:
+def test_an_exceeded_limit_is_named(write, message, advised):
     with pytest.raises(InvalidField, match=message):
         scripts.build_script("net.py", f"{HEAD}TABLE = []\n{write()}{RULE}".encode())
     if advised:
         scripts.build_script("net.py", f"{HEAD}TABLE = []\n{advised}{RULE}".encode())
 
 
-def test_a_failure_of_the_compiler_is_not_blamed_on_the_top_level(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_failure_of_the_compiler_is_not_blamed_on_the_top_level(monkeypatch):
     monkeypatch.setattr(build_limits, "find_build_fuel", lambda _: 300_000_000)
     with pytest.raises(InvalidField, match=r"^net\.py is too complex to compile"):
         boot(TABLES["pairs"](10_000))

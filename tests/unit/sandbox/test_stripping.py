@@ -64,7 +64,7 @@ def code_of(source: bytes) -> str:
         ("from a import b", "from a import (\n    b,  # a long comment\n)"),
     ],
 )
-def test_documentation_and_the_layout_that_it_causes_are_stripped(plain: str, documented: str) -> None:
+def test_documentation_and_the_layout_that_it_causes_are_stripped(plain, documented):
     assert strip_documentation(documented.encode()) == strip_documentation(plain.encode())
 
 
@@ -81,17 +81,17 @@ def test_documentation_and_the_layout_that_it_causes_are_stripped(plain: str, do
         "class A: 'one line'\nx = 1; 'between'; y = 2",
     ],
 )
-def test_stripping_keeps_the_meaning_of_the_code(source: str) -> None:
+def test_stripping_keeps_the_meaning_of_the_code(source):
     assert code_of(strip_documentation(source.encode())) == code_of(source.encode())
 
 
-def test_the_output_is_the_same_on_every_version_of_python() -> None:
+def test_the_output_is_the_same_on_every_version_of_python():
     source = b'def f(a,):\n    """Doc."""\n    return (f"{a!r:>{b}} {(c,)}" + \'#\')  # why\n'
     assert strip_documentation(source) == b"def f ( a ) :\n    return f\"{a!r:>{b}} {(c,)}\" + '#'\n"
 
 
 @pytest.mark.parametrize("path", RUNTIME + LIBRARY, ids=lambda path: path.name)
-def test_each_compiled_file_keeps_its_code(path: Path) -> None:
+def test_each_compiled_file_keeps_its_code(path):
     source = path.read_bytes().replace(b"agentworld.generics", b"typing")  # the next test covers their erasure
     assert code_of(strip_documentation(source)) == code_of(source)
     # The dialect rewrites the fields of f-strings with ast.unparse. If that leaves each one as it was written, the
@@ -100,7 +100,7 @@ def test_each_compiled_file_keeps_its_code(path: Path) -> None:
     assert [field for field in fields if f"{{{field}".encode() not in source] == []
 
 
-def test_type_parameters_are_erased() -> None:
+def test_type_parameters_are_erased():
     generic = b"""\
 from agentworld.generics import Generic, Row, overload
 class A(Generic[Row]):
@@ -150,9 +150,7 @@ def module_hash(source: bytes = SCRIPT) -> str:
     return str(scripts.build_script("lake.py", source)[1]["wasm_hash"])
 
 
-def test_only_an_edit_of_the_library_code_changes_the_hash(
-    edit_library: Callable[[Callable[[str], str]], None],
-) -> None:
+def test_only_an_edit_of_the_library_code_changes_the_hash(edit_library):
     original = module_hash()
     for change in (add_documentation, delete_docstrings):
         edit_library(change)
@@ -162,13 +160,13 @@ def test_only_an_edit_of_the_library_code_changes_the_hash(
         assert module_hash() != original, old
 
 
-def test_the_script_of_the_user_is_not_stripped() -> None:
+def test_the_script_of_the_user_is_not_stripped():
     code, _ = scripts.build_script("lake.py", SCRIPT)
     assert SCRIPT.partition(b"@on")[0] in code
     assert module_hash(SCRIPT.replace(b"Cast the nets.", b"Cast all nets.")) != module_hash()
 
 
-def test_a_failure_never_names_a_line_of_the_stripped_library(tmp_path: Path) -> None:
+def test_a_failure_never_names_a_line_of_the_stripped_library(tmp_path):
     (tmp_path / "sky.py").write_text(
         "from functools import cache\nfrom agentworld import every_beat, start\nstart(0)\n"
         "@every_beat()\n@cache\ndef spin(state):\n    while True:\n        pass\n"

@@ -62,7 +62,7 @@ class Dice:
         return self.call("event", event)
 
 
-def test_both_modules_accept_bets_and_throw_the_same_number(sandbox: WasmSandbox) -> None:
+def test_both_modules_accept_bets_and_throw_the_same_number(sandbox):
     dice = Dice(sandbox)
     assert dice.beat(1) == {}
     thrown = set()
@@ -76,7 +76,7 @@ def test_both_modules_accept_bets_and_throw_the_same_number(sandbox: WasmSandbox
     assert thrown == set(range(1, 7))
 
 
-def test_the_thrown_number_follows_the_algorithm_in_the_guide(sandbox: WasmSandbox) -> None:
+def test_the_thrown_number_follows_the_algorithm_in_the_guide(sandbox):
     """The algorithm is SplitMix64, seeded with the first 8 bytes of ``chance`` plus the event id."""
     dice = Dice(sandbox)
     for event_id in (1, 2**40):
@@ -87,7 +87,7 @@ def test_the_thrown_number_follows_the_algorithm_in_the_guide(sandbox: WasmSandb
         assert dice.beat(event_id)["emits"][0]["payload"]["number"] == 1 + (drawn ^ drawn >> 31) % 6
 
 
-def test_in_a_seeded_world_both_modules_use_the_stream_of_python_rules(sandbox: WasmSandbox) -> None:
+def test_in_a_seeded_world_both_modules_use_the_stream_of_python_rules(sandbox):
     dice = Dice(sandbox)
     for size in range(40, 130):  # the padding of SHA-256 depends on the size
         dice.bet("ada", 1)
@@ -98,11 +98,11 @@ def test_in_a_seeded_world_both_modules_use_the_stream_of_python_rules(sandbox: 
 
 
 @pytest.mark.parametrize("on", NOT_ON_A_DIE, ids=repr)
-def test_both_modules_refuse_a_bet_that_is_not_an_integer_from_1_to_6(sandbox: WasmSandbox, on: Value) -> None:
+def test_both_modules_refuse_a_bet_that_is_not_an_integer_from_1_to_6(sandbox, on):
     assert Dice(sandbox).bet("ada", on) == {"refuse": "on must be an integer from 1 to 6"}
 
 
-def test_both_modules_refuse_a_second_bet_and_a_bet_at_a_full_table(sandbox: WasmSandbox) -> None:
+def test_both_modules_refuse_a_second_bet_and_a_bet_at_a_full_table(sandbox):
     dice = Dice(sandbox)
     for number in range(256):
         dice.bet(f"{number:03}-{'x' * 59}", 1 + number % 6)
@@ -112,7 +112,7 @@ def test_both_modules_refuse_a_second_bet_and_a_bet_at_a_full_table(sandbox: Was
 
 
 @pytest.mark.parametrize("folder", ["dice", "typescript"])
-def test_both_modules_fail_with_a_message_if_they_get_no_random_seed(sandbox: WasmSandbox, folder: str) -> None:
+def test_both_modules_fail_with_a_message_if_they_get_no_random_seed(sandbox, folder):
     dice = Dice(sandbox)
     dice.bet("ada", 1)
     event = encode_value({"event_id": 1, "kind": "step.beat", "payload": {}})

@@ -37,7 +37,7 @@ def cache_home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.usefixtures("cache_home")
-def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Path) -> None:
+def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path):
     def count_compilations(*words: str) -> int:
         command = [sys.executable, "-c", PROGRAM, *words]
         return subprocess.check_output(command, cwd=tmp_path, text=True, timeout=300).count("COMPILED")
@@ -58,21 +58,19 @@ def test_commands_worlds_and_edited_rules_compile_each_binary_once(tmp_path: Pat
         assert count_compilations(*command.split()) == 0, command
 
 
-def test_the_cache_is_below_the_home_directory_by_default(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_cache_is_below_the_home_directory_by_default(tmp_path, monkeypatch):
     monkeypatch.delenv("XDG_CACHE_HOME")
     monkeypatch.setenv("HOME", str(tmp_path))
     assert user_cache_folder() == tmp_path / ".cache/agentworld/native-modules"
 
 
-def test_a_cache_directory_that_cannot_be_created_is_skipped_without_a_warning(
-    cache_home: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_cache_directory_that_cannot_be_created_is_skipped_without_a_warning(cache_home, caplog):
     cache_home.symlink_to("/nonexistent/scratch-disk")
     WasmSandbox.with_user_cache().check(module(), ("reduce",))
     assert (user_cache_folder(), caplog.text) == (None, "")
 
 
-def test_a_cache_directory_of_another_user_is_not_used(cache_home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cache_directory_of_another_user_is_not_used(cache_home, monkeypatch):
     cache_home.mkdir()
     if os.geteuid() == 0:
         os.chown(cache_home, 65534, -1)

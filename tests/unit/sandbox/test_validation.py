@@ -50,9 +50,7 @@ def whole(*parts: str) -> bytes:
         ((MEMORY, ALLOC, '(global (export "reduce") i32 (i32.const 0))'), "reduce"),
     ],
 )
-def test_a_missing_or_mistyped_export_is_named_in_the_error(
-    sandbox: WasmSandbox, parts: tuple[str, ...], words: str
-) -> None:
+def test_a_missing_or_mistyped_export_is_named_in_the_error(sandbox, parts, words):
     refuse(sandbox, whole(*parts), words)
 
 
@@ -60,12 +58,12 @@ def test_a_missing_or_mistyped_export_is_named_in_the_error(
     "thing",
     ['(func)', "(memory 1)", "(global i32)", "(table 1 funcref)"],
 )  # fmt: skip
-def test_an_unknown_import_is_refused(sandbox: WasmSandbox, thing: str) -> None:
+def test_an_unknown_import_is_refused(sandbox, thing):
     name = "wasi_snapshot_preview1" if thing == "(func)" else "env"
     refuse(sandbox, wasm(f'(module (import "{name}" "x" {thing}) {ALLOC} {REDUCE})'), "import")
 
 
-def test_the_error_for_the_assemblyscript_abort_import_names_the_compiler_flag(sandbox: WasmSandbox) -> None:
+def test_the_error_for_the_assemblyscript_abort_import_names_the_compiler_flag(sandbox):
     code = whole('(import "env" "abort" (func (param i32 i32 i32 i32)))', MEMORY, ALLOC, REDUCE)
     with pytest.raises(InvalidModule, match=r"imports env\.abort") as caught:
         sandbox.check(code, ENTRIES)
@@ -92,7 +90,7 @@ FEATURES = {
 
 
 @pytest.mark.parametrize("feature", FEATURES)
-def test_a_disabled_webassembly_feature_is_refused(sandbox: WasmSandbox, feature: str) -> None:
+def test_a_disabled_webassembly_feature_is_refused(sandbox, feature):
     memory, extra = FEATURES[feature]
     refuse(sandbox, whole(memory, ALLOC, REDUCE, extra))
 
@@ -109,11 +107,11 @@ def test_a_disabled_webassembly_feature_is_refused(sandbox: WasmSandbox, feature
     ],
     ids=["sign extension", "saturating", "bulk memory", "several values", "exported variable", "reference types"],
 )
-def test_webassembly_features_that_compilers_commonly_use_are_enabled(sandbox: WasmSandbox, extra: str) -> None:
+def test_webassembly_features_that_compilers_commonly_use_are_enabled(sandbox, extra):
     sandbox.check(whole(MEMORY, ALLOC, REDUCE, extra), ENTRIES)
 
 
-def test_an_initial_memory_above_the_maximum_of_a_call_is_refused(sandbox: WasmSandbox) -> None:
+def test_an_initial_memory_above_the_maximum_of_a_call_is_refused(sandbox):
     sandbox.check(module(memory="1024"), ENTRIES)
     refuse(sandbox, module(memory="1025"))
     sandbox.check(module(memory="1 65536"), ENTRIES)
@@ -123,17 +121,17 @@ def test_an_initial_memory_above_the_maximum_of_a_call_is_refused(sandbox: WasmS
     "code",
     [b"", b"\0", b"\0asm", b"\0asm\x02\0\0\0", b"\0asm\x0d\0\1\0", b"(module)", b"\x7fELF" + bytes(100), bytes(1000)],
 )
-def test_bytes_that_are_not_a_binary_module_are_refused(sandbox: WasmSandbox, code: bytes) -> None:
+def test_bytes_that_are_not_a_binary_module_are_refused(sandbox, code):
     refuse(sandbox, code)
 
 
-def test_code_that_is_not_of_type_bytes_is_refused(sandbox: WasmSandbox) -> None:
+def test_code_that_is_not_of_type_bytes_is_refused(sandbox):
     for thing in (bytearray(module()), memoryview(module()), "(module)", None):
         with pytest.raises(InvalidModule):
             sandbox.check(thing, ENTRIES)  # type: ignore[arg-type]
 
 
-def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox: WasmSandbox) -> None:
+def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox):
     padding = encode_section(0, b"\1x" + bytes(MAX_CODE_BYTES - len(module()) - 7))
     at_limit = module() + padding
     assert len(at_limit) == MAX_CODE_BYTES
@@ -159,7 +157,7 @@ def test_code_is_accepted_at_the_size_limit_and_refused_above_it(sandbox: WasmSa
     ],
     ids=["functions", "locals", "globals", "exports", "data", "elements", "types", "function size", "effort"],
 )
-def test_a_module_that_exceeds_a_structural_limit_is_refused(sandbox: WasmSandbox, parts: str, words: str) -> None:
+def test_a_module_that_exceeds_a_structural_limit_is_refused(sandbox, parts, words):
     refuse(sandbox, module(extra=parts), words)
 
 
@@ -178,12 +176,12 @@ def test_a_module_that_exceeds_a_structural_limit_is_refused(sandbox: WasmSandbo
         encode_section(13, b"\1\0\0"),
     ],
 )
-def test_a_malformed_section_is_refused(sandbox: WasmSandbox, tail: bytes) -> None:
+def test_a_malformed_section_is_refused(sandbox, tail):
     refuse(sandbox, b"\0asm\x01\0\0\0" + tail)
 
 
 @needs_linux("/proc")
-def test_machine_code_does_not_use_the_features_of_the_host_cpu() -> None:
+def test_machine_code_does_not_use_the_features_of_the_host_cpu():
     """Otherwise stack frames, and thus the maximum recursion depth, would differ between CPUs of one architecture."""
     popcnt = bytes.fromhex("f3480fb8")
     code = module("(i64.popcnt (i64.extend_i32_u (local.get $len)))")
@@ -218,7 +216,7 @@ def mutant(generator: random.Random, code: bytes) -> bytes:
 
 @pytest.mark.parametrize("seed", seeds("MUTANT_SEEDS", 4, few=0, some=1))
 @needs_linux("/proc")
-def test_mutated_modules_fail_cleanly_and_leak_no_memory(seed: int) -> None:
+def test_mutated_modules_fail_cleanly_and_leak_no_memory(seed):
     """Set ``MUTANT_SEEDS=200`` to try more seeds."""
     count = 500
     generator = random.Random(seed)
@@ -256,7 +254,7 @@ def resident_bytes() -> int:
 
 
 @needs_linux("/proc")
-def test_repeated_calls_leak_no_memory() -> None:
+def test_repeated_calls_leak_no_memory():
     sandbox = WasmSandbox()
     fill = "(memory.fill (i32.const 0) (i32.const 1) (i32.const 9000000))"
     code = module(f"(drop (memory.grow (i32.const 200))) {fill} {ECHO}")

@@ -93,7 +93,7 @@ def history(sandbox: WasmSandbox, seed: int) -> str:
 
 
 @pytest.mark.parametrize("seed", few_of(range(3), 0, 1))
-def test_the_example_modules_give_the_same_results_with_and_without_batches(seed: int) -> None:
+def test_the_example_modules_give_the_same_results_with_and_without_batches(seed):
     batched = CountingSandbox()
     first, calls = history(batched, seed), batched.calls
     assert history(SandboxWithoutBatches(), seed) == history(batched, seed) == first

@@ -1,10 +1,7 @@
 """The supervisor's part in a world's access policy, with simulated nodes: its files and its status."""
 
-from __future__ import annotations
-
 import json
 import shutil
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -42,7 +39,7 @@ def accepts(machine: OneMachine, token: str) -> bool:
     return policy_of(machine).clients.find_grant(token.strip(), now_ms=unix_ms()) is not None
 
 
-async def test_a_world_is_closed_from_its_first_start_and_changes_its_access_without_a_restart(tmp_path: Path) -> None:
+async def test_a_world_is_closed_from_its_first_start_and_changes_its_access_without_a_restart(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1})))
     await machine.once()
     token = read_default_token(tmp_path)
@@ -61,7 +58,7 @@ async def test_a_world_is_closed_from_its_first_start_and_changes_its_access_wit
 
 
 @pytest.mark.parametrize("tls", [{}, {"tls": {}}], ids=["plain", "generated CA"])
-async def test_the_users_files_with_our_names_are_neither_used_nor_lost(tmp_path: Path, tls: dict[str, Any]) -> None:
+async def test_the_users_files_with_our_names_are_neither_used_nor_lost(tmp_path, tls):
     names = ("tokens/default", "tokens/ada", "access/ca.crt", "access/tokens.json", "access/access.json")
     contents = {name: json.dumps({"default": {"token": f"the user's {name}"}}).encode() for name in names}
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 0, **tls})))
@@ -78,7 +75,7 @@ async def test_the_users_files_with_our_names_are_neither_used_nor_lost(tmp_path
 
 
 @pytest.mark.parametrize("kind", ["file", "link"])
-async def test_an_entry_of_the_user_in_place_of_the_tokens_is_renamed(tmp_path: Path, kind: str) -> None:
+async def test_an_entry_of_the_user_in_place_of_the_tokens_is_renamed(tmp_path, kind):
     machine, path = OneMachine(tmp_path, declared(world(1))), tmp_path / "tokens"
     path.touch() if kind == "file" else path.symlink_to(tmp_path / "keys")
     claim_access_files(tmp_path)
@@ -87,7 +84,7 @@ async def test_an_entry_of_the_user_in_place_of_the_tokens_is_renamed(tmp_path: 
     assert (path.is_symlink(), (tmp_path / "tokens.kept-1").exists()) == (False, True)
 
 
-async def test_a_generated_token_survives_a_restart_and_rotates_once_all_nodes_accept_it(tmp_path: Path) -> None:
+async def test_a_generated_token_survives_a_restart_and_rotates_once_all_nodes_accept_it(tmp_path):
     machine, file = OneMachine(tmp_path, declared(with_tokens(TEAM))), tmp_path / "tokens" / "team"
     await machine.settle()
     first = file.read_text()
@@ -108,7 +105,7 @@ async def test_a_generated_token_survives_a_restart_and_rotates_once_all_nodes_a
     assert machine.home.clear() == []
 
 
-async def test_an_entry_that_is_removed_from_an_applied_secret_is_revoked(tmp_path: Path) -> None:
+async def test_an_entry_that_is_removed_from_an_applied_secret_is_revoked(tmp_path):
     machine = OneMachine(tmp_path, declared(with_tokens(AUDITORS)))
     for entries, expected in (
         ({"token": f"\ufeff{NEW}\r\n", "previous": OLD}, [True, True]),
@@ -122,7 +119,7 @@ async def test_an_entry_that_is_removed_from_an_applied_secret_is_revoked(tmp_pa
     assert problem.startswith("TokenUnusable: token auditors is not accepted")
 
 
-async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_note(tmp_path: Path) -> None:
+async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_note(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 0, "tls": {"secretRef": {"name": "tls"}}})))
     state = await machine.once()
     assert state.gateway.startswith("https://")
@@ -136,7 +133,7 @@ async def test_an_unusable_certificate_is_a_problem_and_an_expiring_one_is_a_not
     assert policy_of(machine).tls.chain == certificate.chain
 
 
-async def test_deleted_access_files_are_recreated_with_the_key_that_the_nodes_have(tmp_path: Path) -> None:
+async def test_deleted_access_files_are_recreated_with_the_key_that_the_nodes_have(tmp_path):
     machine = await settled_machine(tmp_path, with_tokens())
     endpoint, policy = machine.fleet.gateway_endpoint(), policy_of(machine)
     shutil.rmtree(tmp_path / "access")

@@ -1,7 +1,5 @@
 """AgentKeys in a local world: their manifests, their stored status, and when they are checked."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -50,20 +48,20 @@ def ban(name: str = "ada", **spec: Any) -> dict[str, Any]:
         (ban("bob", agentId="bob", world="borealis"), "spec.world"),
     ],
 )
-def test_invalid_agent_keys_are_refused(tmp_path: Path, document: object, message: str) -> None:
+def test_invalid_agent_keys_are_refused(tmp_path, document, message):
     apply(Supervisor(tmp_path), world(1), ban())
     with pytest.raises(RefusedManifests, match=message):
         apply(Supervisor(tmp_path), document)
 
 
-def test_only_prune_removes_an_agent_key(tmp_path: Path) -> None:
+def test_only_prune_removes_an_agent_key(tmp_path):
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), ban())
     assert apply(supervisor, world(1)) == {"aurora": "unchanged"}
     assert apply(supervisor, world(1), prune=True)["ada"] == "pruned"
 
 
-def test_the_key_backup_has_no_agent_keys_and_no_modules(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_key_backup_has_no_agent_keys_and_no_modules(tmp_path, monkeypatch):
     desired = declared(world(1), ban(), module(), source())
     machine = OneMachine(tmp_path, desired)
     seal = Mock(return_value=machine.home.sealed_keys())
@@ -96,7 +94,7 @@ def local(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Local:
     return created
 
 
-async def test_a_ban_is_checked_again_until_the_gateway_has_its_block(local: Local) -> None:
+async def test_a_ban_is_checked_again_until_the_gateway_has_its_block(local):
     for height, phase in ((6, "Progressing"), (7, "Active")):
         gateway = NodeState(name="gateway-0", node_id="gateway-0", kind="gateway", phase="Serving", height=height)
         local.keeper.start_pass(dataclasses.replace(SETTLED, nodes=(gateway,)))
@@ -104,9 +102,7 @@ async def test_a_ban_is_checked_again_until_the_gateway_has_its_block(local: Loc
         assert [item.phase for item in local.keeper.with_agent_keys(SETTLED).agent_keys] == [phase]
 
 
-async def test_a_settled_key_is_shown_and_not_checked_at_every_block(
-    local: Local, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_settled_key_is_shown_and_not_checked_at_every_block(local, capsys):
     before = local.keeper.with_agent_keys(SETTLED)
     after = await local.tick()
     assert (before.settled, after.settled) == (False, True)
@@ -123,14 +119,14 @@ async def test_a_settled_key_is_shown_and_not_checked_at_every_block(
     assert local.step.call_count == 2
 
 
-async def test_a_fault_is_not_reported_for_manifests_that_were_applied_after_it(local: Local) -> None:
+async def test_a_fault_is_not_reported_for_manifests_that_were_applied_after_it(local):
     local.step.return_value = Blocked("ProtocolTooOld", "upgrade it", stalled=True)
     assert (await local.tick()).describe_resources("Stalled") == ["ProtocolTooOld: AgentKey ada: upgrade it"]
     local.declared = declared(world(1, governance={"rules": 5}), ban())
     assert local.keeper.with_agent_keys(SETTLED).agent_keys[0].phase == "Progressing"
 
 
-async def test_the_ledger_is_visited_until_a_pruned_key_is_withdrawn(local: Local, tmp_path: Path) -> None:
+async def test_the_ledger_is_visited_until_a_pruned_key_is_withdrawn(local, tmp_path):
     local.step.side_effect = OSError("killed")
     assert (await local.tick()).agent_keys[0].reason == "SupervisorFailed"
     local.declared = declared(world(1))
@@ -143,7 +139,7 @@ async def test_the_ledger_is_visited_until_a_pruned_key_is_withdrawn(local: Loca
     assert WorldDir(tmp_path).clear() == []
 
 
-async def test_a_key_that_waits_for_signatures_is_checked_without_the_settled_ones(local: Local) -> None:
+async def test_a_key_that_waits_for_signatures_is_checked_without_the_settled_ones(local):
     local.declared = declared(world(1), ban(), ban("bob", agentId="bob"))
     changes, request = local.step.return_value.changes, build_request(local.declared.agent_keys[1], {})
     changes["bob"] = dataclasses.replace(changes["ada"], reason="SignaturesMissing", request=request)
@@ -163,7 +159,7 @@ def with_keys(*phases: str) -> WorldState:
     return dataclasses.replace(SETTLED, agent_keys=tuple(keys), settled="Progressing" not in phases)
 
 
-def test_many_alike_keys_share_their_lines(capsys: pytest.CaptureFixture[str]) -> None:
+def test_many_alike_keys_share_their_lines(capsys):
     state = with_keys(*["Active"] * 500, "Stalled", "Stalled")
     assert describe_changes(SETTLED, state) == [
         "Active: AgentKey k0 (and likewise k1, k2, k3 and 496 more): p0 at height 0",
@@ -178,7 +174,7 @@ def test_many_alike_keys_share_their_lines(capsys: pytest.CaptureFixture[str]) -
 
 
 @pytest.mark.parametrize("wait", [waiting.until_settled, waiting.until_deployed])
-async def test_a_wait_times_out_only_if_no_key_comes_into_effect(wait: Any) -> None:
+async def test_a_wait_times_out_only_if_no_key_comes_into_effect(wait):
     async def read_status() -> WorldState:
         await asyncio.sleep(waiting.SETTLE_TIMEOUT_SECONDS / 2)
         return with_keys(*["Progressing"] * next(left))

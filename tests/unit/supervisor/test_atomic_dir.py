@@ -1,25 +1,20 @@
 """The directory of a new world is created atomically."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.storage.errors import StorageFailed
 from agentworld_supervisor.atomic_dir import create_dir_atomically
 
 
-def test_a_nonempty_directory_is_refused_and_left_unchanged(tmp_path: Path) -> None:
+def test_a_nonempty_directory_is_refused_and_left_unchanged(tmp_path):
     (tmp_path / "notes").write_text("mine")
     with pytest.raises(InvalidField, match="is not empty"), create_dir_atomically(tmp_path):
         pass
     assert [path.name for path in tmp_path.iterdir()] == ["notes"]
 
 
-def test_an_os_error_during_creation_raises_storage_failed(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_an_os_error_during_creation_raises_storage_failed(tmp_path, text_snapshot):
     with (
         pytest.raises(StorageFailed, match="File name too long") as caught,
         create_dir_atomically(tmp_path / ("x" * 300)),
@@ -28,7 +23,7 @@ def test_an_os_error_during_creation_raises_storage_failed(tmp_path: Path, text_
     assert caught.value.message == text_snapshot
 
 
-def test_a_failure_leaves_no_directory_and_leftovers_do_not_block_a_retry(tmp_path: Path) -> None:
+def test_a_failure_leaves_no_directory_and_leftovers_do_not_block_a_retry(tmp_path):
     with pytest.raises(OSError, match="too long"), create_dir_atomically(tmp_path / "aurora") as folder:
         (folder / ("x" * 300)).mkdir()
     assert not [*tmp_path.iterdir()]

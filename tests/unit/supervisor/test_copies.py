@@ -1,7 +1,5 @@
 """A copy of a world directory gets its own instance, and shares no files or ports with its original."""
 
-from __future__ import annotations
-
 import json
 import os
 import shutil
@@ -58,7 +56,7 @@ def ports(folder: Path) -> set[int]:
     return {port for config in WorldDir(folder).node_configs() for port in (config.http_port, config.p2p_port)}
 
 
-def test_the_instance_survives_restarts_renames_and_being_copied(original: Path) -> None:
+def test_the_instance_survives_restarts_renames_and_being_copied(original):
     first = start(original)
     assert (len(first.id), first.is_restored) == (32, False)
     link_copy(original)
@@ -68,7 +66,7 @@ def test_the_instance_survives_restarts_renames_and_being_copied(original: Path)
 
 
 @pytest.mark.parametrize("has_instance", [True, False])
-def test_a_copy_is_separated_from_its_original(original: Path, *, has_instance: bool) -> None:
+def test_a_copy_is_separated_from_its_original(original, *, has_instance):
     if has_instance:
         start(original)
     write_file(original / "share.json", b"{}")
@@ -91,7 +89,7 @@ def test_a_copy_is_separated_from_its_original(original: Path, *, has_instance: 
 
 
 @pytest.mark.parametrize("is_moved", [False, True], ids=["copied", "moved"])
-def test_a_copy_shares_no_credential_with_its_original(original: Path, *, is_moved: bool) -> None:
+def test_a_copy_shares_no_credential_with_its_original(original, *, is_moved):
     state = declared(world(1, gateway={"tls": {}, "access": {"tokens": [DEFAULT_TOKEN], "players": {}}}))
 
     def credentials(folder: Path) -> set[bytes]:
@@ -110,7 +108,7 @@ def test_a_copy_shares_no_credential_with_its_original(original: Path, *, is_mov
 
 @pytest.mark.slow
 @pytest.mark.parametrize("event", ["lost", "damaged", "put back", "reused inode", "snapshot", "other machine"])
-def test_a_doubtful_record_is_replaced(original: Path, monkeypatch: pytest.MonkeyPatch, event: str) -> None:
+def test_a_doubtful_record_is_replaced(original, monkeypatch, event):
     first, path = start(original), original / "instance.json"
     record = json.loads(path.read_text())
     if event == "put back":
@@ -134,16 +132,14 @@ def test_a_doubtful_record_is_replaced(original: Path, monkeypatch: pytest.Monke
     [("world.json", "", False), ("", "bo", False), ("keys/bo-0/g1.pem", "bo", True), ("genesis.cbor", "", True)],
     ids=["fork", "new party", "party with copied keys", "restore"],
 )
-def test_a_first_start_knows_whether_it_has_a_past(
-    tmp_path: Path, files: str, party: str, *, is_restored: bool
-) -> None:
+def test_a_first_start_knows_whether_it_has_a_past(tmp_path, files, party, *, is_restored):
     for name in files.split():
         write_file(tmp_path / name, b"")
     claimed = claim_instance(tmp_path, party)
     assert (claimed.party, claimed.is_restored) == (party, is_restored)
 
 
-def test_a_copy_with_a_link_to_the_data_of_its_original_does_not_start(original: Path, tmp_path: Path) -> None:
+def test_a_copy_with_a_link_to_the_data_of_its_original_does_not_start(original, tmp_path):
     data = (original / DATABASE).parent
     data.symlink_to(data.rename(tmp_path / "other-disk"))
     start(original)
@@ -151,14 +147,14 @@ def test_a_copy_with_a_link_to_the_data_of_its_original_does_not_start(original:
         start(link_copy(original))
 
 
-def test_maintenance_of_a_copy_does_not_reach_the_original(original: Path) -> None:
+def test_maintenance_of_a_copy_does_not_reach_the_original(original):
     database = link_copy(original) / DATABASE
     separate_node_data(database.parent)
     assert (database.read_bytes(), database.samefile(original / DATABASE)) == (b"blocks", False)
 
 
 @needs_linux("/proc")
-def test_a_hard_link_to_a_held_lock_is_not_held(original: Path) -> None:
+def test_a_hard_link_to_a_held_lock_is_not_held(original):
     first, second = SupervisorLock(original), SupervisorLock(original.with_name("copy"))
     first.acquire()
     write_file(original / "supervisor.json", b"{}")

@@ -1,12 +1,9 @@
 """Merging manifests into the desired state, and the changes that a merge refuses."""
 
-from __future__ import annotations
-
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.messages import Directory
 from agentworld_core.planning.membership import FORCE_REMOVE
@@ -35,7 +32,7 @@ def complaints(current: DesiredState | None, *manifests: dict[str, Any], **optio
     return [str(complaint) for complaint in caught.value.complaints]
 
 
-def test_each_object_is_created_configured_or_unchanged() -> None:
+def test_each_object_is_created_configured_or_unchanged():
     first, outcomes = apply(None, world(4), key())
     assert [(item.kind, item.name, item.change) for item in outcomes] == [
         ("World", "aurora", "created"),
@@ -47,20 +44,20 @@ def test_each_object_is_created_configured_or_unchanged() -> None:
     assert [item.change for item in apply(second, key(generation=2))[1]] == ["unchanged"]
 
 
-def test_objects_that_are_not_applied_again_are_kept() -> None:
+def test_objects_that_are_not_applied_again_are_kept():
     first, _ = apply(None, world(4), key())
 
     assert apply(first, world(5))[0].keys == first.keys
 
 
-def test_stored_manifests_are_read_back() -> None:
+def test_stored_manifests_are_read_back():
     first, _ = apply(None, world(4), key(), resource("Validator", "extra", world="aurora", weight=2))
 
     again = DesiredState(parse_documents(("world.json", item) for item in first.manifests()).manifests)
     assert (again.world, again.validators, again.keys) == (first.world, first.validators, first.keys)
 
 
-def test_all_changes_of_immutable_fields_are_reported_together(text_snapshot: SnapshotAssertion) -> None:
+def test_all_changes_of_immutable_fields_are_reported_together(text_snapshot):
     first, _ = apply(None, world(4), key(generation=2))
 
     said = complaints(first, world(4, worldId="b"), key(generation=1), key("aurora-1", "aurora-1"))
@@ -70,7 +67,7 @@ def test_all_changes_of_immutable_fields_are_reported_together(text_snapshot: Sn
     assert said == text_snapshot
 
 
-def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
+def test_the_genesis_spec_may_change_until_the_genesis_is_created():
     first, _ = apply(None, world(4))
     edited = world(4, genesis={"randomSeed": "2"})
 
@@ -99,15 +96,13 @@ def test_the_genesis_spec_may_change_until_the_genesis_is_created() -> None:
         ),
     ],
 )
-def test_a_world_that_could_not_start_is_refused(
-    manifests: list[dict[str, Any]], says: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_world_that_could_not_start_is_refused(manifests, says, text_snapshot):
     errors = complaints(None, *manifests)
     assert any(says in error for error in errors)
     assert errors == text_snapshot
 
 
-def test_the_membership_key_of_a_validator_cannot_be_renamed(text_snapshot: SnapshotAssertion) -> None:
+def test_the_membership_key_of_a_validator_cannot_be_renamed(text_snapshot):
     first, _ = apply(None, world(4))
     signing = {"aurora-0": "aurora-0"}
 
@@ -118,14 +113,14 @@ def test_the_membership_key_of_a_validator_cannot_be_renamed(text_snapshot: Snap
     assert apply(first, key("aurora-0", generation=2), signing=signing)[1][0].change == "created"
 
 
-def test_an_existing_validator_may_keep_a_reserved_name() -> None:
+def test_an_existing_validator_may_keep_a_reserved_name():
     mine = resource("Validator", "aurora-gateway-0", world="aurora", validatorId="x")
     signing = {"aurora-gateway-0": "aurora-gateway-0"}
 
     assert apply(None, world(4), mine, signing=signing)
 
 
-def test_a_replica_above_the_desired_count_is_marked_as_leaving() -> None:
+def test_a_replica_above_the_desired_count_is_marked_as_leaving():
     what = declared(world(4), resource("Validator", "extra", world="aurora"))
 
     topology = what.topology(["aurora-0", "aurora-3", "aurora-4", "extra"])
@@ -135,7 +130,7 @@ def test_a_replica_above_the_desired_count_is_marked_as_leaving() -> None:
     ]  # fmt: skip
 
 
-def test_a_revocation_with_an_invalid_time_is_refused(text_snapshot: SnapshotAssertion) -> None:
+def test_a_revocation_with_an_invalid_time_is_refused(text_snapshot):
     said = complaints(None, world(4), key(revoked=[{"keyId": "a" * 32, "at": "yesterday"}]))
 
     assert "(got 'yesterday')" in said[0]
@@ -143,9 +138,7 @@ def test_a_revocation_with_an_invalid_time_is_refused(text_snapshot: SnapshotAss
     assert said == text_snapshot
 
 
-def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_forced(text_snapshot):
     running, _ = apply(None, world(4), settled=False)
     members = first_directory({f"aurora-{number}": 1 for number in range(4)})
 
@@ -161,7 +154,7 @@ def test_removing_more_members_than_the_quorum_tolerates_is_refused_unless_force
 
 
 @pytest.mark.slow
-def test_revoking_more_keys_than_a_membership_directory_holds_is_refused(text_snapshot: SnapshotAssertion) -> None:
+def test_revoking_more_keys_than_a_membership_directory_holds_is_refused(text_snapshot):
     def keys(first: int, last: int) -> list[dict[str, Any]]:
         parts = [range(start, min(start + 256, last)) for start in range(first, last, 256)]
         return [

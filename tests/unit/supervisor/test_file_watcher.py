@@ -1,7 +1,5 @@
 """The file watcher reports each completed save once, however the editor writes the file."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 
@@ -21,7 +19,7 @@ def no_dependencies(_file: Path) -> list[Path]:
     return []
 
 
-def test_each_save_is_reported_once_however_the_editor_writes_it(tmp_path: Path) -> None:
+def test_each_save_is_reported_once_however_the_editor_writes_it(tmp_path):
     path, other = tmp_path / "lake.py", tmp_path / "lake.py.swp"
     saves = FileWatcher(path, no_dependencies)
     assert count_saves(saves) == 0
@@ -40,7 +38,7 @@ def test_each_save_is_reported_once_however_the_editor_writes_it(tmp_path: Path)
     assert count_saves(saves) == 1, "when it could not be used"
 
 
-def test_a_link_is_followed_into_a_directory_that_is_created_again(tmp_path: Path) -> None:
+def test_a_link_is_followed_into_a_directory_that_is_created_again(tmp_path):
     link, target = tmp_path / "lake.py", tmp_path / "rules" / "lake.py"
     link.symlink_to(target)
     saves = FileWatcher(link, no_dependencies)
@@ -53,7 +51,7 @@ def test_a_link_is_followed_into_a_directory_that_is_created_again(tmp_path: Pat
         assert count_saves(saves) == 0
 
 
-def test_a_file_that_is_still_being_written_is_not_reported(tmp_path: Path) -> None:
+def test_a_file_that_is_still_being_written_is_not_reported(tmp_path):
     path = tmp_path / "lake.py"
     saves = FileWatcher(path, no_dependencies)
     for length in range(1, 5):
@@ -65,7 +63,7 @@ def test_a_file_that_is_still_being_written_is_not_reported(tmp_path: Path) -> N
     assert count_saves(saves) == 1
 
 
-def test_dependencies_are_watched_and_may_be_created_later(tmp_path: Path) -> None:
+def test_dependencies_are_watched_and_may_be_created_later(tmp_path):
     code, manifest = tmp_path / "lake.wasm", tmp_path / "lake.json"
     saves = FileWatcher(code, lambda _file: [manifest])
     manifest.write_text("{}")
@@ -79,7 +77,7 @@ def test_dependencies_are_watched_and_may_be_created_later(tmp_path: Path) -> No
 
 
 @pytest.mark.slow
-def test_a_deleted_file_is_reported_once(tmp_path: Path) -> None:
+def test_a_deleted_file_is_reported_once(tmp_path):
     saves = FileWatcher(tmp_path / "lake.py", no_dependencies)
     told = []
     for _ in range(POLLS_UNTIL_DELETED + 5):

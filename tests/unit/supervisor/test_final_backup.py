@@ -1,7 +1,5 @@
 """After a stop, the logs of the nodes tell what the bucket lacks."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 
@@ -43,9 +41,7 @@ def folder(tmp_path: Path) -> Path:
         (["the backup is damaged: a segment is truncated", HAS_ALL], True),
     ],
 )
-def test_blocks_are_missing_unless_the_furthest_node_has_uploaded(
-    folder: Path, said: list[str], *, lacks: bool
-) -> None:
+def test_blocks_are_missing_unless_the_furthest_node_has_uploaded(folder, said, *, lacks):
     for number in range(len(said)):
         log(folder, number, "the bucket has all blocks up to 20", STARTED)
     sizes = measure_logs(folder)
@@ -55,12 +51,12 @@ def test_blocks_are_missing_unless_the_furthest_node_has_uploaded(
 
 
 @pytest.mark.parametrize(("said", "problem"), [(HAS_ALL, ""), (LACKS, LACKS)])
-def test_hibernated_world_repeats_the_report_of_its_last_run(folder: Path, said: str, problem: str) -> None:
+def test_hibernated_world_repeats_the_report_of_its_last_run(folder, said, problem):
     log(folder, 0, STARTED, said)
     assert find_backup_problem(folder, measure_logs(folder)) == problem
 
 
-def test_backup_of_killed_nodes_is_unknown_unless_there_is_no_bucket(folder: Path) -> None:
+def test_backup_of_killed_nodes_is_unknown_unless_there_is_no_bucket(folder):
     log(folder, 0, HAS_ALL, STARTED)
     assert find_backup_problem(folder, measure_logs(folder)).startswith("no node has reported")
     (folder / SETTINGS_FILE).write_text(json.dumps(NodeSettings().to_dict()))

@@ -1,9 +1,6 @@
 """Port allocation for local nodes, including the entry port that clients use."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 
@@ -20,7 +17,7 @@ def ports(machine: OneMachine) -> list[int]:
     return [port for config in configs for port in (config.http_port, config.p2p_port)]
 
 
-async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path: Path) -> None:
+async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path):
     machine = await settled_machine(tmp_path, world(1))
     address = machine.fleet.gateway_url
     machine.edit(world(1, gateway=GATEWAY), READER)
@@ -31,9 +28,7 @@ async def test_added_nodes_do_not_take_the_port_of_a_running_node(tmp_path: Path
 
 
 @pytest.mark.parametrize("manifest", [world(1, gateway=GATEWAY), world(1)], ids=["a gateway", "a validator"])
-async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(
-    tmp_path: Path, manifest: dict[str, object]
-) -> None:
+async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(tmp_path, manifest):
     machine = await settled_machine(tmp_path, manifest, READER)
     address = machine.fleet.gateway_url
     machine.edit(world(1))
@@ -42,7 +37,7 @@ async def test_the_entry_port_moves_to_another_node_when_its_node_is_removed(
     assert state.gateway == address
 
 
-async def test_a_world_keeps_its_address_across_a_restart(tmp_path: Path) -> None:
+async def test_a_world_keeps_its_address_across_a_restart(tmp_path):
     machine = await settled_machine(tmp_path, world(1))
     machine.edit(world(1, gateway=GATEWAY))
     address = (await machine.settle()).gateway
@@ -56,7 +51,7 @@ async def test_a_world_keeps_its_address_across_a_restart(tmp_path: Path) -> Non
         assert address.endswith(f":{gateway.http_port}"), "at a start the gateway gets the port"
 
 
-def test_a_duplicate_port_from_an_earlier_release_is_reassigned(tmp_path: Path) -> None:
+def test_a_duplicate_port_from_an_earlier_release_is_reassigned(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1, gateway=GATEWAY)))
     for node_id in ("aurora-0", "aurora-gateway-0"):
         path = machine.home.node_folder(node_id) / "config.json"

@@ -1,7 +1,5 @@
 """Listings of a world directory ignore the files that we did not write, and nothing deletes them."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 
@@ -30,7 +28,7 @@ def released_world(folder: Path, archive: str = "release-3/protected.tar.xz") ->
 
 
 @pytest.mark.parametrize("archive", ["release-1/world.tar.xz", "release-3/protected.tar.xz"])
-def test_a_reset_deletes_all_of_our_files_and_no_others(tmp_path: Path, archive: str) -> None:
+def test_a_reset_deletes_all_of_our_files_and_no_others(tmp_path, archive):
     home = released_world(tmp_path, archive)
     home.save_secrets({}, [SecretEntry(name="audit-token", key=key) for key in ("token", "previous")])
     foreign = scatter_foreign_files(home.folder)
@@ -41,7 +39,7 @@ def test_a_reset_deletes_all_of_our_files_and_no_others(tmp_path: Path, archive:
     assert "genesis.cbor.20261229" in reported
 
 
-def test_copies_are_neither_read_nor_deleted_while_a_world_runs(tmp_path: Path) -> None:
+def test_copies_are_neither_read_nor_deleted_while_a_world_runs(tmp_path):
     home = released_world(tmp_path)
     entry = SecretEntry(name="audit-token", key="token")
     home.save_secrets({}, [entry])
@@ -65,7 +63,7 @@ def test_copies_are_neither_read_nor_deleted_while_a_world_runs(tmp_path: Path) 
     assert not any((home.folder / name).exists() for name in (*deleted, "deployments/auction/record.json"))
 
 
-def test_metadata_of_macos_is_neither_a_manifest_nor_an_obstacle(tmp_path: Path) -> None:
+def test_metadata_of_macos_is_neither_a_manifest_nor_an_obstacle(tmp_path):
     (tmp_path / "._world.yaml").write_bytes(APPLE_DOUBLE)
     (tmp_path / ".DS_Store").write_bytes(APPLE_DOUBLE)
     with pytest.raises(InvalidField, match=r"is not empty: it contains \.DS_Store"), create_dir_atomically(tmp_path):
@@ -75,7 +73,7 @@ def test_metadata_of_macos_is_neither_a_manifest_nor_an_obstacle(tmp_path: Path)
     assert len(read_manifests([tmp_path]).manifests) == 2
 
 
-def test_a_reset_keeps_copies_whose_names_are_valid_ids(tmp_path: Path) -> None:
+def test_a_reset_keeps_copies_whose_names_are_valid_ids(tmp_path):
     home = released_world(tmp_path)
     ring = home.ring("vault-0")
     home.save_rotation("vault-0", ring.progress, ring.active_key_id)
@@ -88,7 +86,7 @@ def test_a_reset_keeps_copies_whose_names_are_valid_ids(tmp_path: Path) -> None:
     assert home.genesis() is None
 
 
-def test_a_reset_deletes_the_secrets_of_a_world_that_only_an_earlier_release_has_run(tmp_path: Path) -> None:
+def test_a_reset_deletes_the_secrets_of_a_world_that_only_an_earlier_release_has_run(tmp_path):
     home = released_world(tmp_path)
     shutil.copy(home.secrets_folder / "audit-token_token", home.secrets_folder / "audit-token_old")
     clear_world(home.folder)

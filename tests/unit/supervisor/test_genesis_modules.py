@@ -1,14 +1,11 @@
 """The supervisor finds the modules of a genesis in ConfigMaps among the manifests, or in files next to them."""
 
-from __future__ import annotations
-
 import base64
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.hashing import content_id
@@ -63,7 +60,7 @@ def place(folder: Path) -> None:
     (folder / "counter.json" if folder.name == "flat" else folder / "manifest.json").write_text(TEXT)
 
 
-def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_referenced_config_map_is_used_without_a_notice(tmp_path, text_snapshot):
     reading = read(tmp_path, world(BY_NAME), config_map(), config_map("another"))
     assert found(reading, tmp_path) == ((MODULE,), ())
     (notice,) = reading.notices
@@ -71,7 +68,7 @@ def test_a_referenced_config_map_is_used_without_a_notice(tmp_path: Path, text_s
     assert notice == text_snapshot
 
 
-def test_the_config_map_key_may_have_any_name(tmp_path: Path) -> None:
+def test_the_config_map_key_may_have_any_name(tmp_path):
     place(tmp_path / "counter")
     (tmp_path / "counter" / "counter.wasm").rename(tmp_path / "counter" / "code")
     reading = read(tmp_path, world({"configMapKeyRef": {"name": "counter", "key": "code"}}))
@@ -79,13 +76,13 @@ def test_the_config_map_key_may_have_any_name(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("fields", [{"data": [1]}, {"metadata": 1}, {"metadata": {"name": ["x"], "labels": 1}}])
-def test_an_unreferenced_config_map_is_not_validated(tmp_path: Path, fields: dict[str, Any]) -> None:
+def test_an_unreferenced_config_map_is_not_validated(tmp_path, fields):
     reading = read(tmp_path, world(BY_HASH), config_map(**fields))
     assert reading.config_maps == ()
     assert len(reading.notices) == 1
 
 
-def test_a_config_map_takes_precedence_over_a_directory(tmp_path: Path) -> None:
+def test_a_config_map_takes_precedence_over_a_directory(tmp_path):
     (tmp_path / "counter").mkdir()
     assert found(read(tmp_path, world(BY_NAME), config_map()), tmp_path) == ((MODULE,), ())
 
@@ -95,13 +92,13 @@ def test_a_config_map_takes_precedence_over_a_directory(tmp_path: Path) -> None:
     [(BY_NAME, "counter", ""), (BY_HASH, "counter", ""), (BY_HASH, "elsewhere", ""), (BY_HASH, "flat", "flat")],
     ids=["name of the ConfigMap", "blob", "blob in any directory", "blob beside the manifest"],
 )
-def test_files_replace_a_config_map(tmp_path: Path, artifact: Any, module_dir: str, manifest_dir: str) -> None:
+def test_files_replace_a_config_map(tmp_path, artifact, module_dir, manifest_dir):
     place(tmp_path / module_dir)
     folder = tmp_path / manifest_dir
     assert found(read(folder, world(artifact)), folder) == ((MODULE,), ())
 
 
-def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path: Path) -> None:
+def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path):
     label = {"name": "x", "labels": {"agentworld.dev/artifact": "true"}}
     assert found(read(tmp_path, world(BY_HASH), config_map(metadata=label)), tmp_path) == ((MODULE,), ())
     bare = tmp_path / "bare"
@@ -111,14 +108,14 @@ def test_a_blob_is_found_in_a_config_map_with_the_label(tmp_path: Path) -> None:
     assert [problem.field for problem in problems] == ["spec.genesis.modules[0].artifact.blob"]
 
 
-def test_a_missing_module_is_reported_with_a_remedy(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_missing_module_is_reported_with_a_remedy(tmp_path, text_snapshot):
     modules, problems = found(read(tmp_path, world(BY_NAME)), tmp_path)
     assert modules == ()
     assert "kubectl create configmap counter" in str(problems[0])
     assert str(problems[0]) == text_snapshot
 
 
-def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path: Path) -> None:
+def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path):
     body = CODE.rindex(b"\x0b")  # the end of the last function
     broken = CODE[:body] + b"\x00" + CODE[body + 1 :]
     manifest = {key: value for key, value in json.loads(TEXT).items() if key != "wasm_hash"}
@@ -137,7 +134,7 @@ def test_a_module_that_the_wasm_engine_rejects_is_refused(tmp_path: Path) -> Non
         ({"data": [1]}, "data"),
     ],
 )
-def test_a_malformed_config_map_is_refused(tmp_path: Path, fields: dict[str, Any], named: str) -> None:
+def test_a_malformed_config_map_is_refused(tmp_path, fields, named):
     with pytest.raises(RefusedManifests) as caught:
         read(tmp_path, world(BY_NAME), config_map(**fields))
     assert [(item.subject, item.error.field) for item in caught.value.complaints] == [("ConfigMap counter", named)]

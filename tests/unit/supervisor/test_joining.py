@@ -1,10 +1,7 @@
 """A local party that is not a member yet: its passes, and the peers to which it shows a genesis draft."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
 
 import pytest
 
@@ -25,7 +22,7 @@ from tests.waiting import eventually
 pytestmark = pytest.mark.quick
 
 
-def test_an_invited_party_uses_its_invitation_until_it_is_a_member(tmp_path: Path) -> None:
+def test_an_invited_party_uses_its_invitation_until_it_is_a_member(tmp_path):
     world = SharedWorld(tmp_path)
     first, fay, eve = world.genesis.directory, world.join("fay").card(), world.join("eve")
     second = dataclasses.replace(first, epoch=2, members=(*first.members, *fay.members))
@@ -46,7 +43,7 @@ def test_an_invited_party_uses_its_invitation_until_it_is_a_member(tmp_path: Pat
 
 
 @pytest.mark.parametrize("command", ["bootstrap", "join"])
-async def test_a_genesis_draft_is_exchanged_only_with_its_founders(tmp_path: Path, command: str) -> None:
+async def test_a_genesis_draft_is_exchanged_only_with_its_founders(tmp_path, command):
     world, hub = SharedWorld(tmp_path), MemoryHub()
     genesis = strip_signatures(world.genesis)
     invitation, draft = build_invitation(genesis.directory, genesis_hash(genesis)), Draft(document=genesis)

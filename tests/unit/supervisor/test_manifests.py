@@ -1,7 +1,5 @@
 """Manifests are read as kubectl reads them, and all their errors are reported together."""
 
-from __future__ import annotations
-
 import json
 from io import BytesIO
 from pathlib import Path
@@ -9,7 +7,6 @@ from types import SimpleNamespace
 
 import pytest
 import yaml
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_supervisor.manifests import (
     Complaint,
@@ -39,7 +36,7 @@ def refused(folder: Path, text: str) -> list[Complaint]:
     return list(caught.value.complaints)
 
 
-def test_directories_files_multi_document_yaml_lists_and_json_are_read(tmp_path: Path) -> None:
+def test_directories_files_multi_document_yaml_lists_and_json_are_read(tmp_path):
     (tmp_path / "a.yaml").write_text(f"---\n{WORLD}---\n# nothing here\n---\n")
     (tmp_path / "b.json").write_text(json.dumps({"apiVersion": "v1", "kind": "List", "items": [key("k1"), key("k2")]}))
     (tmp_path / "notes.txt").write_text("not a manifest")
@@ -58,9 +55,7 @@ def test_directories_files_multi_document_yaml_lists_and_json_are_read(tmp_path:
     assert reading.notices == ()
 
 
-def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(tmp_path, text_snapshot):
     sink = "{webhook: {url: 'https://me:pw@pager.example/'}}"
     text = f"{WORLD}  image: {{tag: no such}}\n  revocation: {{delivery: {{sinks: [{sink}]}}}}\n"
     says = [str(complaint) for complaint in refused(tmp_path, text)]
@@ -69,9 +64,7 @@ def test_api_server_validation_applies_to_new_manifests_but_not_to_stored_ones(
     assert len(parse_documents([("the record of a world", yaml.safe_load(text))]).manifests) == 1
 
 
-def test_manifests_parse_the_same_from_utf16_with_crlf_json_and_stdin(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_manifests_parse_the_same_from_utf16_with_crlf_json_and_stdin(tmp_path, monkeypatch):
     (tmp_path / "WORLD.YAML").write_bytes(WORLD.replace("\n", "\r\n").encode("utf-16"))
     (given,) = read_manifests([tmp_path]).manifests
     annotated = {**given.manifest, "metadata": {"name": "aurora", "annotations": {"motto": "\N{EARTH GLOBE AMERICAS}"}}}
@@ -85,7 +78,7 @@ def test_manifests_parse_the_same_from_utf16_with_crlf_json_and_stdin(
     assert (piped.resource, piped.source) == (given.resource, "standard input")
 
 
-def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path, text_snapshot):
     (tmp_path / "a.yaml").write_text(WORLD + "---\napiVersion: v1\nkind: Namespace\nmetadata: {name: games}\n")
 
     reading = read_manifests([tmp_path])
@@ -96,7 +89,7 @@ def test_objects_of_other_apis_are_skipped_with_a_notice(tmp_path: Path, text_sn
     assert notice == text_snapshot
 
 
-def test_all_errors_in_all_files_are_reported(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_all_errors_in_all_files_are_reported(tmp_path, text_snapshot):
     (tmp_path / "a.yaml").write_text(WORLD.replace("replicas: 4", "replicas: many, spare: 1"))
     (tmp_path / "b.yaml").write_text("kind: [World")
     (tmp_path / "c.yaml").write_text(WORLD.replace("name: aurora", "name: Aurora"))
@@ -140,7 +133,7 @@ def test_all_errors_in_all_files_are_reported(tmp_path: Path, text_snapshot: Sna
         pytest.param("\x00", "YAML", id="null-character"),
     ],
 )
-def test_invalid_documents_are_refused(tmp_path: Path, text: str, says: str, text_snapshot: SnapshotAssertion) -> None:
+def test_invalid_documents_are_refused(tmp_path, text, says, text_snapshot):
     errors = [str(complaint) for complaint in refused(tmp_path, text)]
 
     assert any(says in error for error in errors), errors
@@ -158,26 +151,24 @@ def test_invalid_documents_are_refused(tmp_path: Path, text: str, says: str, tex
         pytest.param("name: a}\nspec: {validators: {template: {storage: {size: 10 GB}}}", "10G", id="size-unit"),
     ],
 )
-def test_the_error_for_a_misspelled_value_suggests_the_correct_form(
-    tmp_path: Path, metadata: str, says: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_the_error_for_a_misspelled_value_suggests_the_correct_form(tmp_path, metadata, says, text_snapshot):
     text = f"apiVersion: agentworld.dev/v1alpha1\nkind: World\nmetadata: {{{metadata}}}\n"
     error = "; ".join(map(str, refused(tmp_path, text)))
     assert says in error
     assert error == text_snapshot
 
 
-def test_a_directory_without_manifests_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_directory_without_manifests_is_refused(tmp_path, text_snapshot):
     with pytest.raises(RefusedManifests, match="agentworld init") as caught:
         read_manifests([tmp_path])
     assert str(caught.value) == text_snapshot
 
 
-def test_a_huge_file_is_refused_before_it_is_parsed(tmp_path: Path) -> None:
+def test_a_huge_file_is_refused_before_it_is_parsed(tmp_path):
     assert "larger than" in str(refused(tmp_path, "#" * (4 * 1024 * 1024 + 1))[0])
 
 
-def test_yaml_timestamps_stay_strings(tmp_path: Path) -> None:
+def test_yaml_timestamps_stay_strings(tmp_path):
     path = tmp_path / "key.yaml"
     path.write_text(
         "apiVersion: agentworld.dev/v1alpha1\nkind: MembershipKey\nmetadata: {name: k}\n"
@@ -187,7 +178,7 @@ def test_yaml_timestamps_stay_strings(tmp_path: Path) -> None:
     assert read_manifests([path]).manifests[0].manifest["spec"]["revoked"][0]["at"] == "2026-01-01T00:00:00Z"
 
 
-def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path, text_snapshot):
     (tmp_path / "package.json").write_text('{"name": "game", "version": "1.0.0", "kind": "reducer"}')
     with pytest.raises(RefusedManifests) as refused:
         read_manifests([tmp_path])
@@ -196,9 +187,7 @@ def test_a_file_that_is_not_a_manifest_causes_one_error(tmp_path: Path, text_sna
     assert str(problem) == text_snapshot
 
 
-def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_only_referenced_secrets_are_read_and_their_values_are_never_shown(tmp_path, text_snapshot):
     sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in ("pager", "typed")]
     world = {"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "aurora"}}
     store = {"bucket": "worlds", "secretRef": {"name": "s3"}}

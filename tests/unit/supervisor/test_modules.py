@@ -1,7 +1,5 @@
 """WorldModules in a local world: their sources, their storage and their status."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 from typing import Any
@@ -45,12 +43,12 @@ def apply(supervisor: Supervisor, *documents: object, **flags: bool) -> dict[str
     return {item.name: item.change for item in supervisor.apply(parse(*documents).manifests, **flags).outcomes}
 
 
-def test_only_an_unused_config_map_is_reported() -> None:
+def test_only_an_unused_config_map_is_reported():
     assert parse(module(), source()).notices == ()
     assert "no World or WorldModule" in parse(source()).notices[0]
 
 
-def test_a_directory_stands_in_for_the_config_map(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_directory_stands_in_for_the_config_map(tmp_path, monkeypatch):
     (tmp_path / "src" / "__pycache__").mkdir(parents=True)
     for name in ("town.py", "town.py~", ".town.py.swp"):
         (tmp_path / "src" / name).write_text("one")
@@ -74,19 +72,19 @@ def test_a_directory_stands_in_for_the_config_map(tmp_path: Path, monkeypatch: p
         ([module("other", moduleId="other", world="borealis"), source()], "spec.world"),
     ],
 )
-def test_invalid_modules_are_refused(tmp_path: Path, documents: list[object], message: str) -> None:
+def test_invalid_modules_are_refused(tmp_path, documents, message):
     apply(Supervisor(tmp_path), world(1), module(), source())
     with pytest.raises(RefusedManifests, match=message):
         apply(Supervisor(tmp_path), *documents)
 
 
-def test_a_changed_source_configures_every_module_that_uses_it(tmp_path: Path) -> None:
+def test_a_changed_source_configures_every_module_that_uses_it(tmp_path):
     apply(Supervisor(tmp_path), world(1), module(), module("lake", moduleId="lake"), source())
     assert apply(Supervisor(tmp_path), module(), source()) == {"town": "unchanged"}
     assert apply(Supervisor(tmp_path), module(), source("two")) == {"town": "configured", "lake": "configured"}
 
 
-def test_only_prune_removes_a_module_and_its_source(tmp_path: Path) -> None:
+def test_only_prune_removes_a_module_and_its_source(tmp_path):
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), module(), source())
     assert apply(supervisor, world(1)) == {"aurora": "unchanged"}
@@ -95,7 +93,7 @@ def test_only_prune_removes_a_module_and_its_source(tmp_path: Path) -> None:
     assert WorldDir(tmp_path).manifests() == [world(1)]
 
 
-def test_a_reset_keeps_the_source_and_deletes_the_deployment(tmp_path: Path) -> None:
+def test_a_reset_keeps_the_source_and_deletes_the_deployment(tmp_path):
     apply(Supervisor(tmp_path), world(1), module(), source())
     store = ModuleStore(WorldDir(tmp_path))
     store.update("town", checkpoint="old")
@@ -104,7 +102,7 @@ def test_a_reset_keeps_the_source_and_deletes_the_deployment(tmp_path: Path) -> 
     assert apply(Supervisor(tmp_path), module(), source()) == {"town": "unchanged"}
 
 
-def test_a_restore_keeps_the_modules_that_the_user_passes() -> None:
+def test_a_restore_keeps_the_modules_that_the_user_passes():
     documents = [("world.yaml", item) for item in (world(1), module(), source())]
     plan = Mock(manifests=(), point=Mock(is_past=False), topology=declared(world(1)).topology())
     resumed = restore.build_resumed_manifests(plan, documents, location=Mock(), has_height=False)
@@ -112,9 +110,7 @@ def test_a_restore_keeps_the_modules_that_the_user_passes() -> None:
 
 
 @pytest.mark.parametrize(("error", "builds"), [(BuildFailed("town.py:3"), 1), (NoBuildOutput("disk full"), 2)])
-async def test_a_build_error_is_shown_until_the_source_changes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: BuildFailed, builds: int
-) -> None:
+async def test_a_build_error_is_shown_until_the_source_changes(tmp_path, monkeypatch, error, builds):
     build = Mock(side_effect=error)
     monkeypatch.setattr(module_build, "build_source", build)
     supervisor = Supervisor(tmp_path)
@@ -162,7 +158,7 @@ class Deploying:
         return self.supervisor._modules.with_modules(state)
 
 
-async def test_a_change_is_done_once_the_gateways_have_its_block(tmp_path: Path, monkeypatch) -> None:
+async def test_a_change_is_done_once_the_gateways_have_its_block(tmp_path, monkeypatch):
     local = Deploying(tmp_path, monkeypatch)
     assert "gateway-0" in (await local.run(4)).describe_resources("Progressing")[0]
     for height in (5, 0):
@@ -172,9 +168,7 @@ async def test_a_change_is_done_once_the_gateways_have_its_block(tmp_path: Path,
     assert (await local.run(9)).modules == ()
 
 
-async def test_a_build_reports_its_warnings_and_is_repeated_only_for_a_new_reapply_value(
-    tmp_path: Path, monkeypatch
-) -> None:
+async def test_a_build_reports_its_warnings_and_is_repeated_only_for_a_new_reapply_value(tmp_path, monkeypatch):
     local = Deploying(tmp_path, monkeypatch)
     warnings = WorldState.from_dict(dataclasses.asdict(await local.run())).describe_warnings()
     assert "built by release 0.2.0" in warnings[0]
@@ -190,7 +184,7 @@ async def test_a_build_reports_its_warnings_and_is_repeated_only_for_a_new_reapp
         assert local.build.call_count == builds, value
 
 
-async def test_a_deleted_module_waits_while_the_world_is_hibernated_or_has_no_quorum(tmp_path: Path) -> None:
+async def test_a_deleted_module_waits_while_the_world_is_hibernated_or_has_no_quorum(tmp_path):
     ModuleStore(WorldDir(tmp_path)).update("town")
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1, hibernated=True))
@@ -204,7 +198,7 @@ async def test_a_deleted_module_waits_while_the_world_is_hibernated_or_has_no_qu
 
 
 @pytest.mark.parametrize(("checkpoint", "expected"), [("", "lake"), ("deployed", "town")])
-def test_the_id_follows_the_entry_until_the_module_is_deployed(tmp_path: Path, checkpoint: str, expected: str) -> None:
+def test_the_id_follows_the_entry_until_the_module_is_deployed(tmp_path, checkpoint, expected):
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), module("dev-town"), source())
     assert [*supervisor._modules._manifests()] == ["town"]
@@ -214,9 +208,7 @@ def test_the_id_follows_the_entry_until_the_module_is_deployed(tmp_path: Path, c
 
 
 @pytest.mark.parametrize(("has_manifest", "expected"), [(False, ()), (True, ("looks",))])
-def test_modules_of_dev_are_undeclared_only_beside_world_modules(
-    tmp_path: Path, has_manifest: bool, expected: tuple[str, ...]
-) -> None:
+def test_modules_of_dev_are_undeclared_only_beside_world_modules(tmp_path, has_manifest, expected):
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), *([module(), source()] if has_manifest else []))
     Origins(tmp_path, "").record("0" * 64, tmp_path / "target_of_a_link.py")
@@ -225,9 +217,7 @@ def test_modules_of_dev_are_undeclared_only_beside_world_modules(
     assert supervisor._modules.with_modules(supervisor.state).undeclared_modules == expected
 
 
-async def test_failing_and_undeclared_modules_are_shown(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_failing_and_undeclared_modules_are_shown(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(module_build, "build_source", Mock(side_effect=BuildFailed("town.py:3")))
     supervisor = Supervisor(tmp_path)
     apply(supervisor, world(1), module(), source())

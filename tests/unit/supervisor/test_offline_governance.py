@@ -1,7 +1,5 @@
 """With offline governance keys, drafts wait in the directory ``unsigned`` until the key holders have signed them."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import shutil
@@ -9,7 +7,6 @@ import threading
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.governance.draft_files import write_draft
 from agentworld_core.errors import InvalidField
@@ -59,9 +56,8 @@ def begin(folder: Path) -> OneMachine:
 
 @pytest.mark.quick
 async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports_how_many_remain(
-    tmp_path: Path,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+    tmp_path, text_snapshot
+):
     machine = begin(tmp_path)
     await machine.settle()
     assert waiting(tmp_path) == {}
@@ -85,9 +81,7 @@ async def test_a_membership_change_waits_for_two_of_three_signatures_and_reports
 
 @pytest.mark.parametrize("after_write", few_of([False, True]), ids=["before the write", "after the write"])
 @pytest.mark.parametrize("first", few_of(range(3), 1, 1))
-async def test_a_supervisor_killed_at_any_write_loses_no_signature(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, first: int, after_write: bool
-) -> None:
+async def test_a_supervisor_killed_at_any_write_loses_no_signature(tmp_path, monkeypatch, first, after_write):
     start = begin(tmp_path / "start")
     await start.settle()
     start.edit(world(2, governance={"keys": [*PEOPLE], "threshold": 2}))
@@ -120,7 +114,7 @@ async def test_a_supervisor_killed_at_any_write_loses_no_signature(
     assert number > first, "there were writes to be killed at"
 
 
-async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path: Path) -> None:
+async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path):
     home = WorldDir(tmp_path)
     home.prepare()
     home.save_unsigned({"directory-2.cbor": b"1", "directory-3.cbor": b"1"}, before={})
@@ -131,9 +125,7 @@ async def test_a_signature_added_during_a_reconcile_is_not_overwritten(tmp_path:
     assert home.unsigned() == {"directory-2.cbor": b"signed", "directory-3.cbor": b"signed"}
 
 
-async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_kept(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_kept(tmp_path, monkeypatch):
     home = begin(tmp_path).home
     draft = Draft(document=home.genesis())
     signing = threading.Thread(target=write_draft, args=(tmp_path / "unsigned" / draft.file_name, draft))
@@ -149,7 +141,7 @@ async def test_a_signature_added_while_the_supervisor_writes_the_same_file_is_ke
     assert home.unsigned() == {draft.file_name: draft.encode()}
 
 
-async def test_a_new_generation_needs_a_new_public_key(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+async def test_a_new_generation_needs_a_new_public_key(tmp_path, text_snapshot):
     home = WorldDir(tmp_path)
     home.prepare()
     home.record_public_key("ada", 1, ADA.public_key.hex(), asked=1)

@@ -1,7 +1,5 @@
 """The supervisor reports every failure of a node process, and restarts the process."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import errno
@@ -16,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_supervisor import launcher, processes
 from agentworld_supervisor.processes import NodeProcess, rotate_log, start_time, terminate_leftover
@@ -48,13 +45,11 @@ def short_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
 eventually = functools.partial(waiting.eventually, seconds=60)
 
 
-def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path: Path) -> None:
+def test_a_node_without_a_process_yet_counts_as_recently_started(tmp_path):
     assert NodeProcess("aurora-0", tmp_path, arguments=(), prepare=lambda: None).started_recently
 
 
-async def test_a_failed_start_is_reported_and_retried(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_failed_start_is_reported_and_retried(tmp_path, monkeypatch, text_snapshot):
     seen: list[str] = []
     errors = [OSError(errno.ENOSPC, "No space left on device", str(tmp_path / "config.json")), KeyError("port")]
 
@@ -86,7 +81,7 @@ async def test_a_failed_start_is_reported_and_retried(
 
 
 @pytest.mark.slow
-async def test_a_node_that_is_being_launched_is_stopped_too(tmp_path: Path) -> None:
+async def test_a_node_that_is_being_launched_is_stopped_too(tmp_path):
     is_launching = asyncio.Event()
     process = NodeProcess("aurora-0", tmp_path, arguments=SLEEP, prepare=is_launching.set)
     process.start()
@@ -97,7 +92,7 @@ async def test_a_node_that_is_being_launched_is_stopped_too(tmp_path: Path) -> N
 
 @needs_linux("the open files in /proc")
 @pytest.mark.parametrize("copy_file", [shutil.copy, os.link])
-def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path: Path, copy_file: Any) -> None:
+def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_path, copy_file):
     original, copy = tmp_path / "original", tmp_path / "copy"
     original.mkdir()
     with (original / "log").open("ab") as log, subprocess.Popen(["cat"], stdin=subprocess.PIPE, stdout=log) as left:
@@ -116,7 +111,7 @@ def test_a_leftover_process_is_terminated_only_through_its_own_directory(tmp_pat
     ("said", "stuck"),
     [("error (votes_missing) path: the file is not there", [False, True]), ("no such option", [False, False, True])],
 )
-async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path, said: str, stuck: list[bool]) -> None:
+async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path, said, stuck):
     before_starts: list[bool] = []
     process = NodeProcess(
         "aurora-0",
@@ -133,7 +128,7 @@ async def test_a_node_is_marked_as_stuck_if_restarts_cannot_help(tmp_path: Path,
     assert process.last_error.endswith(f"exit code 1: {said}")
 
 
-def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path, monkeypatch):
     monkeypatch.setattr(processes, "MAX_LOG_BYTES", 10)
     path = tmp_path / "log"
     with path.open("ab", buffering=0) as log:
@@ -149,7 +144,7 @@ def test_a_log_is_rotated_while_it_is_open_for_writing(tmp_path: Path, monkeypat
 
 @pytest.mark.slow
 @needs_linux("the states of threads in /proc")
-def test_a_process_runs_until_its_last_thread_has_ended() -> None:
+def test_a_process_runs_until_its_last_thread_has_ended():
     """After a kill, the first thread can be a zombie while another one still holds the ports and locks."""
     code = "import ctypes, threading; threading.Thread(target=input).start(); ctypes.CDLL(None).pthread_exit(0)"
     with subprocess.Popen([sys.executable, "-c", code], stdin=subprocess.PIPE) as process:

@@ -3,8 +3,6 @@
 The membership and key logic that it shares with the operator is tested in ``tests/unit/control``.
 """
 
-from __future__ import annotations
-
 import contextlib
 import shutil
 from collections.abc import Callable
@@ -13,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
 from agentworld_client.nodes.status import NodeStatus
@@ -61,7 +58,7 @@ def private_keys(folder: Path) -> list[str]:
     return sorted(f"{path.parent.name}/{path.name}" for path in folder.glob("keys/*/*.pem"))
 
 
-async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path: Path) -> None:
+async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path):
     machine = OneMachine(tmp_path, declared(world(4)))
     state = await machine.settle()
 
@@ -73,7 +70,7 @@ async def test_a_new_world_converges_and_later_reconciles_write_nothing(tmp_path
     assert {path.stat().st_mode & 0o777 for path in before if path.is_file()} == {0o600}, "only the owner has access"
 
 
-async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_path: Path, clock: Clock) -> None:
+async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_path, clock):
     overlap: dict[str, Any] = {"rotation": {"overlap": "10s"}}
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(key(generation=2, **overlap), governance(generation=2, **overlap))
@@ -93,9 +90,7 @@ async def test_a_rotation_restarts_no_node_and_leaves_no_private_key_behind(tmp_
     assert [path.name for path in sorted((tmp_path / "nodes/aurora-0/keys").iterdir())] == ["active", "g2.pem"]
 
 
-async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(tmp_path, text_snapshot):
     machine = await settled_machine(tmp_path, world(4))
     machine.chain.behind.add("aurora-4")
     machine.edit(world(5))
@@ -116,7 +111,7 @@ async def test_a_node_stops_after_it_has_left_the_directory_and_its_data_stays(
     assert (tmp_path / "nodes/aurora-4/identity.pem").exists(), "deletionPolicy Retain"
 
 
-async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path: Path) -> None:
+async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(resource("Validator", "aurora-3", world="aurora", drain=True))
     state = await machine.settle()
@@ -127,7 +122,7 @@ async def test_a_drained_validator_leaves_the_membership_and_can_rejoin(tmp_path
     assert (state.members, state.nodes[3].phase) == (4, "Voting")
 
 
-async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
+async def test_a_suspended_validator_stays_a_member(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(resource("Validator", "aurora-2", world="aurora", suspend=True))
     state = await machine.settle()
@@ -135,14 +130,14 @@ async def test_a_suspended_validator_stays_a_member(tmp_path: Path) -> None:
     assert (state.members, state.voting, state.nodes[2].phase, state.phase) == (4, 3, "Suspended", "Running")
 
 
-async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path: Path) -> None:
+async def test_scaling_down_stops_at_the_size_that_the_quorum_tolerates(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(1))
     state = await machine.passes(6)
     assert (state.phase, state.voting, state.members) == ("Running", 3, 3)
 
 
-async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_listed(tmp_path: Path) -> None:
+async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_listed(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     lost = machine.home.ring("aurora-1").active_key_id
     machine.chain.silent.add("aurora-3")
@@ -156,9 +151,7 @@ async def test_a_revocation_is_signed_as_declared_and_unconfirmed_nodes_are_list
     assert [(item.applied_by, item.pending_nodes) for item in state.revocations] == [(4, ())]
 
 
-async def test_refused_changes_are_reported_as_problems_with_a_remedy(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_refused_changes_are_reported_as_problems_with_a_remedy(tmp_path, text_snapshot):
     machine = await settled_machine(tmp_path, world(3))
     machine.chain.refuses = StateMismatch("is not what follows")
     lost = machine.home.ring("aurora-governance").active_key_id
@@ -171,9 +164,7 @@ async def test_refused_changes_are_reported_as_problems_with_a_remedy(
     assert any("aurora-1, aurora-2 may not leave" in item for item in (await machine.once()).problems)
 
 
-async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_height(tmp_path, text_snapshot):
     machine = await settled_machine(tmp_path, world(4))
     assert machine.home.reached() == 10
     machine.home.save_reached(25)
@@ -190,7 +181,7 @@ async def test_lost_blocks_are_accepted_only_if_continue_at_names_the_remaining_
     assert machine.home.reached() == 10
 
 
-async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path: Path) -> None:
+async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     machine.edit(world(4, paused=True), key(generation=2))
     state = await machine.passes(3)
@@ -203,7 +194,7 @@ async def test_paused_applies_no_changes_and_hibernated_stops_all_nodes(tmp_path
     assert (await machine.settle()).voting == 4
 
 
-async def test_changed_settings_cause_a_rolling_restart(tmp_path: Path) -> None:
+async def test_changed_settings_cause_a_rolling_restart(tmp_path):
     machine = await settled_machine(tmp_path, world(4, gateway={"replicas": 1}))
     machine.edit(world(4, gateway={"replicas": 1}, mempool={"maxActions": 50, "maxPerActor": 5}))
     machine.chain.behind.add("aurora-3")
@@ -216,7 +207,7 @@ async def test_changed_settings_cause_a_rolling_restart(tmp_path: Path) -> None:
     assert machine.fleet.history[5:] == [f"{word} aurora-{name}" for name in names for word in ("stop", "start")]
 
 
-async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
+async def test_hot_reloadable_settings_restart_no_node(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     before = list(machine.fleet.history)
     machine.edit(world(4, revocation={"reconcileInterval": "5s"}))
@@ -229,9 +220,7 @@ async def test_hot_reloadable_settings_restart_no_node(tmp_path: Path) -> None:
         assert settings.secrets_folder == str(machine.home.secrets_folder)
 
 
-async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_referenced(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_referenced(tmp_path, text_snapshot):
     def revocation(*names: str) -> dict[str, Any]:
         sinks = [{"webhook": {"url": "https://x.example", "secretRef": {"name": name}}} for name in names]
         return {"delivery": {"sinks": sinks}}
@@ -249,7 +238,7 @@ async def test_secrets_of_alert_sinks_are_stored_privately_while_they_are_refere
     assert [path.name for path in machine.home.secrets_folder.glob("[!.]*")] == ["pager_token"]
 
 
-async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_path: Path) -> None:
+async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_path):
     machine = await settled_machine(tmp_path, world(1, gateway={"replicas": 1}))
     for rate in ({"requestsPerSecond": 5, "burst": 9}, {"requestsPerSecond": 6}, None):
         before = len(machine.fleet.history)
@@ -261,7 +250,7 @@ async def test_a_rate_limit_is_set_changed_and_removed_in_a_running_world(tmp_pa
         assert [config.rate_limit for config in machine.home.node_configs()] == [limit] * 2
 
 
-async def test_observers_and_gateways_follow_their_replica_counts(tmp_path: Path) -> None:
+async def test_observers_and_gateways_follow_their_replica_counts(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1, gateway={"replicas": 1}, observers={"replicas": 2})))
     nodes = {node.node_id: node.phase for node in (await machine.settle()).nodes}
     assert nodes == {
@@ -282,8 +271,8 @@ class Killed(BaseException):
 @pytest.mark.parametrize("after_write", [False, True], ids=["before the write", "after the write"])
 @pytest.mark.parametrize("first", few_of(range(12), 1, 2))
 async def test_a_supervisor_killed_at_any_write_converges_to_the_same_state_after_a_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, clock: Clock, first: int, after_write: bool
-) -> None:
+    tmp_path, monkeypatch, clock, first, after_write
+):
     """This covers the files that each step writes. The steps themselves are tested in ``tests/unit/control``."""
     overlap: dict[str, Any] = {"rotation": {"overlap": "1s"}}
     start = await settled_machine(tmp_path / "start", world(1))
@@ -359,7 +348,7 @@ def only_changes(killing: Callable[..., Any], write: Callable[..., bool]) -> Cal
     return wrapper
 
 
-async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path: Path) -> None:
+async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path):
     machine = await settled_machine(tmp_path, world(1))
     path = machine.home.folder / "keys" / "aurora-governance" / "g1.pem"
     kept = path.read_bytes()
@@ -372,9 +361,7 @@ async def test_a_missing_governance_key_is_reported_and_not_regenerated(tmp_path
     assert (await machine.settle()).problems == ()
 
 
-async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation(tmp_path, text_snapshot):
     machine = await settled_machine(tmp_path, world(4))
     gone = [tmp_path / "keys" / "aurora-1" / "g1.pem", tmp_path / "nodes" / "aurora-1" / "keys" / "g1.pem"]
     for path in gone:
@@ -388,7 +375,7 @@ async def test_a_validator_that_lost_all_copies_of_its_key_gets_a_new_generation
     assert [*machine.home.signers("aurora-1")] == [2]
 
 
-async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(tmp_path: Path) -> None:
+async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(tmp_path):
     machine = await settled_machine(tmp_path, world(4))
     before = {name: machine.home.signers(name)[1].key_id for name in ("aurora-0", "aurora-3", "aurora-governance")}
     aside = (tmp_path / "keys").rename(tmp_path / "keys.aside")
@@ -405,7 +392,7 @@ async def test_validator_keys_are_recovered_after_the_key_directory_is_deleted(t
     assert (await machine.settle()).problems == ()
 
 
-async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path: Path) -> None:
+async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path):
     machine = await settled_machine(tmp_path, world(2))
     epochs = len(machine.chain.directories)
     machine.home.save_reached(411)
@@ -419,9 +406,7 @@ async def test_nothing_is_signed_until_a_restored_world_has_its_blocks(tmp_path:
     assert len(machine.chain.directories) > epochs
 
 
-async def test_the_disk_is_reported_as_full_if_only_the_gateway_has_stopped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_disk_is_reported_as_full_if_only_the_gateway_has_stopped(tmp_path, monkeypatch):
     machine = await settled_machine(tmp_path, world(1, gateway={"replicas": 1}))
     report = machine.poller._report
 

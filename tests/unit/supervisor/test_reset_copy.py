@@ -1,10 +1,7 @@
 """The world that follows the reset of a copy stays out of the original's backup."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
-from pathlib import Path
 
 import pytest
 
@@ -24,7 +21,7 @@ STORE = ObjectStoreSpec(bucket="worlds", endpoint="http://127.0.0.1:1", credenti
 
 
 @pytest.mark.parametrize("kind", ["original", "copy", "started copy"])
-def test_only_an_original_keeps_its_backup_location(tmp_path: Path, kind: str) -> None:
+def test_only_an_original_keeps_its_backup_location(tmp_path, kind):
     world_dir = WorldDir(tmp_path)
     if kind == "original":
         claim_instance(tmp_path, "")

@@ -1,7 +1,5 @@
 """An interrupted restore continues with the blocks that it has replayed, if they belong to the same history."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import shutil
@@ -79,7 +77,7 @@ async def interrupt(chain: Chain, folder: Path, height: int, error: BaseExceptio
     assert folder.name not in names_in(folder.parent)
 
 
-async def test_a_killed_restore_resumes_and_gives_the_same_world(chain: Chain, tmp_path: Path) -> None:
+async def test_a_killed_restore_resumes_and_gives_the_same_world(chain, tmp_path):
     def copy_open_files(height: int) -> None:
         if height == 5:
             shutil.copytree(tmp_path / ".whole.new", tmp_path / ".killed.new")
@@ -95,7 +93,7 @@ async def test_a_killed_restore_resumes_and_gives_the_same_world(chain: Chain, t
 
 
 @pytest.mark.parametrize(("error", "height"), [(asyncio.CancelledError(), 8), (NotAvailable("no answer"), 4)])
-async def test_ctrl_c_and_an_outage_keep_the_blocks_but_no_keys(chain, tmp_path, error, height) -> None:
+async def test_ctrl_c_and_an_outage_keep_the_blocks_but_no_keys(chain, tmp_path, error, height):
     await interrupt(chain, tmp_path / "aurora", height, error)
     assert names_in(tmp_path / ".aurora.new") == ["lock", "replayed"]
     report, replayed = await restore(chain, tmp_path / "aurora")
@@ -105,7 +103,7 @@ async def test_ctrl_c_and_an_outage_keep_the_blocks_but_no_keys(chain, tmp_path,
 
 
 @pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
-async def test_replayed_blocks_that_do_not_match_are_discarded(chain: Chain, tmp_path: Path, change: str) -> None:
+async def test_replayed_blocks_that_do_not_match_are_discarded(chain, tmp_path, change):
     await interrupt(chain, tmp_path / "aurora", 8, asyncio.CancelledError())
     wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
     height = 4 if change == "lower height" else 8
@@ -116,7 +114,7 @@ async def test_replayed_blocks_that_do_not_match_are_discarded(chain: Chain, tmp
     assert names_in(tmp_path, "**/*.damaged-*") == []
 
 
-async def test_a_failed_verification_leaves_nothing(chain: Chain, tmp_path: Path) -> None:
+async def test_a_failed_verification_leaves_nothing(chain, tmp_path):
     await interrupt(chain, tmp_path / "aurora", 4, VerificationFailed("wrong block", height=5, place="blocks"))
     assert names_in(tmp_path) == []
 
@@ -146,13 +144,13 @@ class TestManifestsForACluster:
 
     # Block 2 schedules a membership directory, which is not yet active at that height.
     @pytest.mark.parametrize("height", [2, 5, 8])
-    async def test_verification_resumes_and_a_finished_run_is_not_reused(self, chain: Chain, height: int) -> None:
+    async def test_verification_resumes_and_a_finished_run_is_not_reused(self, chain, height):
         await self.verify(chain, stop_at=height)
         assert await self.verify(chain) == list(range(height + 1, 9))
         assert await self.verify(chain) == list(range(1, 9))
 
     @pytest.mark.parametrize("change", ["other history", "lower height", "damaged file"])
-    async def test_a_saved_position_that_does_not_match_is_ignored(self, chain: Chain, change: str) -> None:
+    async def test_a_saved_position_that_does_not_match_is_ignored(self, chain, change):
         await self.verify(chain, stop_at=8)
         wanted = a_chain(last=[register("eve")]) if change == "other history" else chain
         height = 4 if change == "lower height" else 8
@@ -161,7 +159,7 @@ class TestManifestsForACluster:
             position_file.write_bytes(position_file.read_bytes()[:-1])
         assert await self.verify(wanted, height=height) == list(range(1, height + 1))
 
-    async def test_an_invalid_block_after_the_saved_position_is_detected(self, chain: Chain) -> None:
+    async def test_an_invalid_block_after_the_saved_position_is_detected(self, chain):
         await self.verify(chain, stop_at=5)
         wrong = a_chain()
         wrong.bundles[5] = dataclasses.replace(wrong.bundles[5], certificate=wrong.bundles[4].certificate)
@@ -170,17 +168,13 @@ class TestManifestsForACluster:
         assert failure.value.height == 6
         assert names_in(user_data_dir() / ".verifying") == []
 
-    async def test_an_unwritable_user_data_directory_causes_one_warning(
-        self, chain: Chain, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    async def test_an_unwritable_user_data_directory_causes_one_warning(self, chain, caplog):
         user_data_dir().write_text("not a directory")
         assert await self.verify(chain) == list(range(1, 9))
         assert caplog.text.count("cannot resume") == 1
 
 
-async def test_manifests_for_a_cluster_keep_only_the_users_own_generated_resources(
-    chain: Chain, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+async def test_manifests_for_a_cluster_keep_only_the_users_own_generated_resources(chain, monkeypatch, tmp_path):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     exported, saved = (
         manifest("MembershipKey", name, {"world": "aurora", "purpose": "Governance"}) for name in ("exported", "saved")

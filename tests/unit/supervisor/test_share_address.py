@@ -1,7 +1,5 @@
 """The address and the certificate of a world that is shared with `agentworld share`."""
 
-from __future__ import annotations
-
 import dataclasses
 import datetime
 import socket
@@ -37,11 +35,11 @@ NOW = datetime.datetime.now(datetime.UTC)
         ([], [WIRED, WIFI, VPN, DOCKER]),
     ],
 )
-def test_the_local_network_comes_before_a_vpn_and_a_bridge_for_containers(default_routes, expected) -> None:
+def test_the_local_network_comes_before_a_vpn_and_a_bridge_for_containers(default_routes, expected):
     assert best_first([DOCKER, VPN, WIRED, WIFI], default_routes) == expected
 
 
-def test_a_lan_bridge_is_not_mistaken_for_a_docker_bridge() -> None:
+def test_a_lan_bridge_is_not_mistaken_for_a_docker_bridge():
     local, compose = (
         Interface(name="br-lan", address="192.168.1.7"),
         Interface(name="br-0123456789ab", address="172.18.0.1"),
@@ -61,7 +59,7 @@ def connect(monkeypatch: pytest.MonkeyPatch, **links: tuple[str, list[str]]) -> 
     monkeypatch.setattr(psutil, "net_if_stats", lambda: states)
 
 
-def test_only_connected_interfaces_with_an_ipv4_address_are_listed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_connected_interfaces_with_an_ipv4_address_are_listed(monkeypatch):
     connect(
         monkeypatch,
         lo0=("up,loopback,running", ["127.0.0.1"]),
@@ -74,7 +72,7 @@ def test_only_connected_interfaces_with_an_ipv4_address_are_listed(monkeypatch: 
     assert interfaces.list_interfaces() == [WIFI, VPN]
 
 
-def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch):
     connect(monkeypatch, lo=("up,loopback,running", ["127.0.0.1"]))
     with pytest.raises(NotAvailable, match="--at ADDRESS"):
         interfaces.default_address()
@@ -83,7 +81,7 @@ def test_a_machine_without_a_network_gets_an_error_with_a_remedy(monkeypatch: py
         interfaces.default_address()
 
 
-def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch):
     monkeypatch.setattr(interfaces, "list_interfaces", lambda: [WIFI, VPN])
     links = {"play": "https://192.168.1.5:8443/invite/a.b", "fingerprint": "AB"}
     state = WorldState(world="aurora", world_id="aurora", genesis_hash="", gateway="", data="", shared=links)
@@ -93,7 +91,7 @@ def test_the_links_name_their_interface_and_the_other_addresses(monkeypatch: pyt
     assert "agentworld share --at 10.8.0.2  # office, a VPN" in captured.get()
 
 
-def test_each_address_keeps_its_certificate_until_it_expires(tmp_path) -> None:
+def test_each_address_keeps_its_certificate_until_it_expires(tmp_path):
     def fingerprint(host: str, days_later: int = 0) -> bytes:
         return server_context(tmp_path, host, NOW + datetime.timedelta(days=days_later))[1]
 

@@ -1,7 +1,5 @@
 """The share proxy forwards a guest's WebSocket with the checks and limits of its other requests."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import datetime
@@ -87,7 +85,7 @@ def subprotocol(prefix: str, token: str) -> str:
 
 
 @pytest.mark.quick
-async def test_handshake_needs_a_link_to_play_and_the_own_origin(door: Door) -> None:
+async def test_handshake_needs_a_link_to_play_and_the_own_origin(door):
     cookie = f"agentworld-{door.port}=play"
     assert await door.refusal("") == await door.refusal("/invite/wrong") == (403, "unauthorized")
     assert await door.refusal("/invite/look", **{"Agentworld-Role-Limit": "Submit"}) == (403, "unauthorized")
@@ -110,7 +108,7 @@ async def test_handshake_needs_a_link_to_play_and_the_own_origin(door: Door) -> 
     ],
     ids=["header", "subprotocol"],
 )
-async def test_ticket_limits_a_socket_to_its_agent(door: Door, options: dict[str, Any]) -> None:
+async def test_ticket_limits_a_socket_to_its_agent(door, options):
     guest = await door.connect("player", **options)
     assert guest.protocol == (SUBPROTOCOL if "protocols" in options else None)
     assert GUEST_AGENT_HEADER not in guest._response.headers
@@ -119,16 +117,14 @@ async def test_ticket_limits_a_socket_to_its_agent(door: Door, options: dict[str
 
 
 @needs_linux("several loopback addresses")
-async def test_gateway_counts_a_socket_for_the_address_of_its_guest(door: Door, node: RunningNode) -> None:
+async def test_gateway_counts_a_socket_for_the_address_of_its_guest(door, node):
     guest = await door.connect(headers={GUEST_HEADER: "192.0.2.9"})
     assert await submit(guest, register(agent("ada"))) == "pooled"
     assert [entry.source.partition(" at ")[2] for entry in node.node.mempool] == ["guest 127.0.0.1"]
 
 
 @pytest.mark.parametrize("door", ["http", "https"], indirect=True)
-async def test_each_side_ends_the_tunnel_and_frees_its_slot(
-    door: Door, node: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_each_side_ends_the_tunnel_and_frees_its_slot(door, node, monkeypatch, caplog):
     def is_idle() -> bool:
         return not door.proxy._limits._sockets._total and not node.server.connections.counted
 
@@ -149,9 +145,7 @@ async def test_each_side_ends_the_tunnel_and_frees_its_slot(
     assert "Traceback" not in caplog.text
 
 
-async def test_guests_that_outpace_the_gateway_are_slowed_down_and_charged(
-    door: Door, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_guests_that_outpace_the_gateway_are_slowed_down_and_charged(door, monkeypatch):
     monkeypatch.setattr(budget, "BUDGET_BYTES", 512 * KIB)
     monkeypatch.setattr(budget, "OVERDRAFT_BYTES", 512 * KIB)
     monkeypatch.setattr(ActionSocket, "data_received", lambda self, _data: self._transport.pause_reading())

@@ -1,9 +1,5 @@
 """A party that joins a shared world compares its clock with those of the nodes that it connects to."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
 
 from agentworld_node.network.interface import Peer
@@ -23,9 +19,7 @@ from tests.unit.control.parties import SharedWorld
         (None, []),  # version 0.1.0 does not report its time
     ],
 )
-async def test_clock_skew_is_reported_when_a_party_joins(
-    tmp_path: Path, offset_ms: int | None, expected: list[str]
-) -> None:
+async def test_clock_skew_is_reported_when_a_party_joins(tmp_path, offset_ms, expected):
     joiner, hub = SharedWorld(tmp_path)["di"], MemoryHub()
     directory = joiner.home.genesis().directory
     founder, own = hub.network(directory.members[0].peer_id), hub.network(directory.members[3].peer_id)

@@ -1,7 +1,5 @@
 """The supervisor shows the progress of a node that takes long to start, and commands wait for such a node."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Iterable
 from pathlib import Path
@@ -59,14 +57,14 @@ async def up(monkeypatch: pytest.MonkeyPatch, states: Iterable[WorldState], **op
     return await waiting.until_running(Path("world"), SimpleNamespace(poll=lambda: None), Path("out"), **options)
 
 
-async def test_up_waits_for_a_node_that_is_loading_and_shows_its_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_up_waits_for_a_node_that_is_loading_and_shows_its_progress(monkeypatch):
     states = [state_with(is_loading=True, message=f"migrating, {percent}%") for percent in range(5, 25)]
     lines: list[str] = []
     assert await up(monkeypatch, states, on_progress=lines.append) == RUNNING
     assert lines == [f"aurora-0: migrating, {percent}%" for percent in (0, 10, 20)]
 
 
-async def test_up_waits_only_while_a_node_gains_on_the_others(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_up_waits_only_while_a_node_gains_on_the_others(monkeypatch):
     def behind(height: int, top: int) -> WorldState:
         state = state_with(phase="Syncing", height=height)
         ahead = dataclasses.replace(state.nodes[0], node_id="aurora-1", phase="Waiting", height=top)
@@ -77,7 +75,7 @@ async def test_up_waits_only_while_a_node_gains_on_the_others(monkeypatch: pytes
         await up(monkeypatch, (behind(height, height + 5000) for height in range(20)))
 
 
-async def test_up_waits_while_blocks_are_restored_from_the_bucket(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_up_waits_while_blocks_are_restored_from_the_bucket(monkeypatch):
     states = (state_with(phase="Lagging", regaining=True, height=height) for height in range(20))
     assert await up(monkeypatch, (dataclasses.replace(item, conditions=(BLOCKS_LOST,)) for item in states)) == RUNNING
 
@@ -90,17 +88,17 @@ async def test_up_waits_while_blocks_are_restored_from_the_bucket(monkeypatch: p
         pytest.param({"phase": "Lagging", "regaining": True, "height": 7}, id="the bucket gives nothing more"),
     ],
 )
-async def test_up_gives_up_on_a_node_without_progress(monkeypatch: pytest.MonkeyPatch, node: dict[str, object]) -> None:
+async def test_up_gives_up_on_a_node_without_progress(monkeypatch, node):
     with pytest.raises(TimedOut):
         await up(monkeypatch, [state_with(**node)] * 20)
 
 
-async def test_apply_waits_for_a_node_that_is_loading(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_apply_waits_for_a_node_that_is_loading(monkeypatch):
     client = scripted_supervisor(monkeypatch, [state_with(is_loading=True, message=REBUILDING)] * 20)
     assert await waiting.until_settled(client) == RUNNING
 
 
-async def test_the_poller_records_startup_progress_until_the_node_has_started(tmp_path: Path) -> None:
+async def test_the_poller_records_startup_progress_until_the_node_has_started(tmp_path):
     answer = web.json_response({"error": Startup(REBUILDING).to_error().as_dict()}, status=503)
     poller = StatusPoller(tmp_path)
     async with scripted(answer, web.json_response({"node_id": "aurora-0"})) as gateway:
@@ -114,9 +112,7 @@ async def test_the_poller_records_startup_progress_until_the_node_has_started(tm
 
 @pytest.mark.slow
 @pytest.mark.parametrize(("is_stalled", "phase"), [(False, "Starting"), (True, "Failed")])
-async def test_status_shows_the_task_of_a_starting_node(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_stalled: bool, phase: str
-) -> None:
+async def test_status_shows_the_task_of_a_starting_node(tmp_path, monkeypatch, is_stalled, phase):
     machine = await settled_machine(tmp_path, world(4))
     take = machine.poller.record
     monkeypatch.setattr(FakeProcess, "started_recently", False)
@@ -128,7 +124,7 @@ async def test_status_shows_the_task_of_a_starting_node(
     assert "not responding" not in str(state)
 
 
-def test_the_log_of_up_has_a_line_for_every_ten_percent() -> None:
+def test_the_log_of_up_has_a_line_for_every_ten_percent():
     before, slightly_later, later = (
         state_with(is_loading=True, message=f"migrating, {done}%") for done in (41, 49, 50)
     )

@@ -1,14 +1,11 @@
 """The status of a running local world: serialization, descriptions of changes, and the terminal output."""
 
-from __future__ import annotations
-
 import dataclasses
 import io
 import json
 
 import pytest
 from rich.console import Console
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.world_view import PlainView, headline, key_rows, world_table
 from agentworld_client.nodes.status import StorageSummary
@@ -56,15 +53,15 @@ def after(**changes: object) -> list[str]:
     return describe_changes(STATE, dataclasses.replace(STATE, **changes))  # type: ignore[arg-type]
 
 
-def test_the_state_round_trips_through_json() -> None:
+def test_the_state_round_trips_through_json():
     assert WorldState.from_dict(json.loads(json.dumps(dataclasses.asdict(STATE)))) == STATE
 
 
-def test_a_change_of_height_alone_is_not_described() -> None:
+def test_a_change_of_height_alone_is_not_described():
     assert after(height=8, state_root="00" * 32, nodes=(dataclasses.replace(NODE, height=8),)) == []
 
 
-def test_each_significant_change_is_described_in_one_line(text_snapshot: SnapshotAssertion) -> None:
+def test_each_significant_change_is_described_in_one_line(text_snapshot):
     assert after(nodes=(dataclasses.replace(NODE, phase="Failed", message="exit code 3"),)) == [
         "validator aurora-0: failed (exit code 3)"
     ]
@@ -89,7 +86,7 @@ def test_each_significant_change_is_described_in_one_line(text_snapshot: Snapsho
     assert [resumed, solved] == text_snapshot
 
 
-def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it() -> None:
+def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it():
     pending = RevocationState(key_id="d" * 32, reason="lost", applied_by=1, pending_nodes=("aurora-1",))
     assert after(revocations=(*STATE.revocations, pending)) == [
         f"key {'d' * 32} is revoked, not yet confirmed by aurora-1"
@@ -102,7 +99,7 @@ def test_a_revocation_is_described_with_the_nodes_that_have_not_confirmed_it() -
     assert after(revocations=(fewer,)) == [], "who has left need not confirm"
 
 
-def test_the_plain_view_prints_one_line_per_change(text_snapshot: SnapshotAssertion) -> None:
+def test_the_plain_view_prints_one_line_per_change(text_snapshot):
     lines: list[str] = []
     view = PlainView(lines.append)
     view.show(STATE)
@@ -115,7 +112,7 @@ def test_the_plain_view_prints_one_line_per_change(text_snapshot: SnapshotAssert
     assert [line.split(" ", 2)[2] for line in lines] == text_snapshot
 
 
-def test_the_plain_view_prints_the_problems_of_the_first_state() -> None:
+def test_the_plain_view_prints_the_problems_of_the_first_state():
     lines: list[str] = []
     failed = dataclasses.replace(NODE, phase="Failed", message="no room")
     view = PlainView(lines.append)
@@ -130,7 +127,7 @@ def test_the_plain_view_prints_the_problems_of_the_first_state() -> None:
 @pytest.mark.parametrize(
     ("stuck", "tolerates", "blocked"), [(["v", "v"], 1, True), (["v"], 1, False), (["g"], 1, True), ([], 0, False)]
 )
-def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck: list[str], tolerates: int, blocked: bool) -> None:
+def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck, tolerates, blocked):
     kinds = {"v": "validator", "g": "gateway"}
     nodes = tuple(dataclasses.replace(NODE, kind=kinds[kind], stuck=True, message="is damaged") for kind in stuck)
 
@@ -139,13 +136,13 @@ def test_a_world_cannot_run_when_too_many_nodes_are_stuck(stuck: list[str], tole
 
 
 @pytest.mark.parametrize(("phase", "blocked"), [("Lagging", True), ("Starting", False)])
-def test_lost_blocks_are_a_blocker_unless_a_node_is_still_starting(phase: str, blocked: bool) -> None:
+def test_lost_blocks_are_a_blocker_unless_a_node_is_still_starting(phase, blocked):
     lost = {"type": "Ready", "status": "False", "reason": "BlocksLost", "message": "all nodes have lost their blocks"}
     state = dataclasses.replace(STATE, conditions=(lost,), nodes=(dataclasses.replace(NODE, phase=phase),))
     assert bool(state.blocker) is blocked
 
 
-def test_the_state_of_another_version_is_read_despite_unknown_and_missing_fields() -> None:
+def test_the_state_of_another_version_is_read_despite_unknown_and_missing_fields():
     told = dataclasses.asdict(STATE) | {"colour": "red"}
     del told["stalled"]
     told["nodes"][0]["colour"] = "red"
@@ -153,7 +150,7 @@ def test_the_state_of_another_version_is_read_despite_unknown_and_missing_fields
     assert WorldState.from_dict(told) == STATE
 
 
-def test_the_table_escapes_markup_in_node_messages(text_snapshot: SnapshotAssertion) -> None:
+def test_the_table_escapes_markup_in_node_messages(text_snapshot):
     failed = dataclasses.replace(NODE, phase="Failed", message="it said [/red] and [bold]")
     console = Console(width=160, record=True, file=io.StringIO())
     console.print(world_table(dataclasses.replace(STATE, nodes=(failed,), pending_epoch=2)))
@@ -166,6 +163,6 @@ def test_the_table_escapes_markup_in_node_messages(text_snapshot: SnapshotAssert
     assert "it said [/red] and [bold]" in text
 
 
-def test_a_key_has_a_row_for_each_generation() -> None:
+def test_a_key_has_a_row_for_each_generation():
     assert key_rows(STATE) == [("aurora-0", "aurora-0", 1, "a" * 32, "Active", "")]
     assert headline(STATE).startswith("height 7")

@@ -1,6 +1,5 @@
 """The status poller's handling of valid, invalid and missing answers from nodes."""
 
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from urllib.parse import urlsplit
@@ -12,7 +11,7 @@ from agentworld_supervisor.status_poller import StatusPoller
 from tests.unit.client.scripted import refusal, scripted
 
 
-async def test_the_last_status_is_kept_and_errors_or_answers_of_other_nodes_are_ignored(tmp_path: Path) -> None:
+async def test_the_last_status_is_kept_and_errors_or_answers_of_other_nodes_are_ignored(tmp_path):
     status = NodeStatus(node_id="aurora-0", genesis_hash="a" * 64, head=Head(height=7))
     other = NodeStatus(node_id="aurora-1", genesis_hash="a" * 64)
     answers = (

@@ -1,13 +1,9 @@
 """How the supervisor applies manifests: convergence, notices and refusals."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 from obstore.store import MemoryStore
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.up import up
 from agentworld_core.errors import InvalidField, NotAvailable
@@ -21,9 +17,7 @@ from tests.unit.supervisor.fakes import OneMachine, declared, key, settled_machi
 pytestmark = pytest.mark.quick
 
 
-async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converged(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converged(tmp_path, monkeypatch):
     machine = OneMachine(tmp_path, declared(world(1)))
     settled = await machine.settle()
     supervisor = Supervisor(tmp_path)
@@ -43,7 +37,7 @@ async def test_manifests_applied_during_a_reconcile_are_not_reported_as_converge
     assert not supervisor.state.settled
 
 
-async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+async def test_revoking_an_unknown_key_returns_a_notice(tmp_path, text_snapshot):
     machine = await settled_machine(tmp_path, world(1))
     supervisor = Supervisor(tmp_path)
     supervisor._declared, supervisor._directory = machine.declared, machine.chain.current
@@ -56,9 +50,7 @@ async def test_revoking_an_unknown_key_returns_a_notice(tmp_path: Path, text_sna
 
 
 @pytest.mark.parametrize("rules", [{"rules": 1}, {}], ids=["older", "new"])
-async def test_missing_libp2p_is_an_error_only_if_requested(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, rules: dict[str, int]
-) -> None:
+async def test_missing_libp2p_is_an_error_only_if_requested(tmp_path, monkeypatch, rules):
     await OneMachine(tmp_path, declared(world(1, genesis=rules))).settle()
     monkeypatch.setattr("agentworld_util.extras.find_spec", lambda name: None if name == "libp2p" else name)
 
@@ -72,9 +64,7 @@ async def test_missing_libp2p_is_an_error_only_if_requested(
         notices(libp2p=True)
 
 
-def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_command(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_command(tmp_path, text_snapshot):
     given = parse_documents([("world.yaml", world(1, restore={"height": 4}))]).manifests
     with pytest.raises(InvalidField, match=r"spec.restore: .*`agentworld restore`") as caught:
         Supervisor(tmp_path).preview(given)
@@ -82,7 +72,7 @@ def test_spec_restore_on_a_new_world_is_refused_and_points_to_the_restore_comman
 
 
 @pytest.mark.slow
-async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path: Path) -> None:
+async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path):
     await settled_machine(tmp_path, world(1))
     Supervisor(tmp_path, port=0).preview(parse_documents([("w.yaml", world(1, restore={"height": 4}))]).manifests)
     other = parse_documents([("w.yaml", world(1, restore={"genesisHash": "ab" * 32}))]).manifests
@@ -90,9 +80,7 @@ async def test_spec_restore_is_ignored_for_an_existing_world(tmp_path: Path) -> 
 
 
 @pytest.mark.real_time  # The object store uses its own threads.
-async def test_if_missing_create_starts_a_local_world_only_if_the_bucket_is_known_to_have_none(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_if_missing_create_starts_a_local_world_only_if_the_bucket_is_known_to_have_none(tmp_path, monkeypatch):
     class Started(Exception):
         pass
 
@@ -116,9 +104,7 @@ async def test_if_missing_create_starts_a_local_world_only_if_the_bucket_is_know
 
 @pytest.mark.slow
 @pytest.mark.parametrize("damage", [b"", None], ids=["empty", "missing"])
-async def test_manifests_that_replace_lost_ones_cannot_remove_validators_or_keys(
-    tmp_path: Path, damage: bytes | None
-) -> None:
+async def test_manifests_that_replace_lost_ones_cannot_remove_validators_or_keys(tmp_path, damage):
     first = declared(world(4), key("first-key"))
     machine = OneMachine(tmp_path, first)
     await machine.settle()
@@ -135,7 +121,7 @@ async def test_manifests_that_replace_lost_ones_cannot_remove_validators_or_keys
     ("address", "warning"),
     [("0.0.0.0:4001", "wildcard address"), ("127.0.0.1:4001", "loopback address"), ("ada.example:4002", "")],
 )
-def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, address: str, warning: str) -> None:
+def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path, address, warning):
     shared = SharedWorld(tmp_path)
     supervisor = Supervisor(shared["ada"].home.folder)
     moved = party("ada", join={"genesisHash": shared.pinned, "addresses": [address]})
@@ -144,7 +130,7 @@ def test_a_party_that_moves_to_an_undialable_address_is_warned(tmp_path: Path, a
     assert [warning in notice for notice in notices if address in notice] == ([True] if warning else [])
 
 
-def test_up_that_refers_to_the_restore_command_leaves_the_directory_free_for_it(tmp_path: Path) -> None:
+def test_up_that_refers_to_the_restore_command_leaves_the_directory_free_for_it(tmp_path):
     (tmp_path / "w.yaml").write_text(json.dumps(world(1, restore={})))
     with pytest.raises(InvalidField, match="`agentworld restore`"):
         up(filename=[tmp_path / "w.yaml"], data=tmp_path / "data", port=0, detach=True)

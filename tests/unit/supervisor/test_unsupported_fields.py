@@ -1,9 +1,6 @@
 """The supervisor reports each manifest field that has no effect outside Kubernetes."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import parse_manifest
 from agentworld_supervisor.desired import unsupported_fields
@@ -15,11 +12,11 @@ def paths(lines: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("manifest", [world(4), key(), resource("Validator", "v", world="aurora")])
-def test_plain_manifests_have_no_unsupported_fields(manifest: dict[str, object]) -> None:
+def test_plain_manifests_have_no_unsupported_fields(manifest):
     assert unsupported_fields(parse_manifest(manifest)) == []
 
 
-def test_kubernetes_only_fields_are_listed() -> None:
+def test_kubernetes_only_fields_are_listed():
     storage = {"size": "1Gi", "storageClassName": "fast", "labels": {"cost": "a"}}
     template = {"storage": storage, "nodeSelector": {"disk": "ssd"}}
     service = {"type": "NodePort", "annotations": {"a": "b"}}
@@ -50,7 +47,7 @@ def test_kubernetes_only_fields_are_listed() -> None:
     ]
 
 
-def test_exposure_fields_are_listed() -> None:
+def test_exposure_fields_are_listed():
     ranges = ["10.0.0.0/8"]
     service = {"type": "LoadBalancer", "loadBalancerSourceRanges": ranges, "externalTrafficPolicy": "Local"}
     routes = {"ingress": {"host": "a.example"}, "httpRoute": {"parentRefs": [{"name": "edge"}]}}
@@ -65,7 +62,7 @@ def test_exposure_fields_are_listed() -> None:
     ]
 
 
-def test_a_secret_ref_is_reported_with_the_file_that_replaces_it(text_snapshot: SnapshotAssertion) -> None:
+def test_a_secret_ref_is_reported_with_the_file_that_replaces_it(text_snapshot):
     lines = unsupported_fields(parse_manifest(key(secretRef={"name": "mine"})))
     assert paths(lines) == ["spec.secretRef"]
     assert "g<generation>.pem" in lines[0]

@@ -1,15 +1,11 @@
 """Commands can wait for a supervisor and stop it, even if it could not record the address of its control endpoint."""
 
-from __future__ import annotations
-
 import asyncio
 import subprocess
 import sys
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable
 from agentworld_supervisor import processes, waiting
@@ -26,8 +22,8 @@ time.sleep(60)
 
 
 async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_can_be_stopped(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+    tmp_path, monkeypatch, text_snapshot
+):
     # This process stands in for the supervisor.
     with subprocess.Popen([sys.executable, "-c", HOLDER, str(tmp_path)], stdout=subprocess.PIPE) as holder:  # noqa: ASYNC220
         assert holder.stdout is not None
@@ -40,9 +36,7 @@ async def test_a_supervisor_without_disk_space_for_its_record_is_reported_and_ca
         assert not is_running(tmp_path)
 
 
-async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log(tmp_path, text_snapshot):
     with subprocess.Popen(["true"]) as supervisor:  # noqa: ASYNC220 - exits immediately
         supervisor.wait()
     with pytest.raises(NotAvailable, match="reset") as caught:
@@ -51,7 +45,7 @@ async def test_a_reset_during_startup_is_reported_without_naming_the_deleted_log
     assert str(caught.value) == text_snapshot
 
 
-async def test_a_node_that_cannot_start_is_retried_every_fifteen_seconds(tmp_path: Path) -> None:
+async def test_a_node_that_cannot_start_is_retried_every_fifteen_seconds(tmp_path):
     prepare = Mock(side_effect=OSError("no room"))
     process = processes.NodeProcess("aurora-0", tmp_path, arguments=(), prepare=prepare)
     process.start()

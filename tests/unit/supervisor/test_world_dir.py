@@ -1,7 +1,5 @@
 """The world directory: its files, recovery from damage, the supervisor's lock and record, and port allocation."""
 
-from __future__ import annotations
-
 import dataclasses
 import errno
 import json
@@ -13,7 +11,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys as key_files
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
@@ -45,9 +42,7 @@ def found(folder: Path, name: str) -> list[Path]:
     return list(folder.rglob(name))
 
 
-def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(tmp_path, text_snapshot):
     (tmp_path / "thesis.txt").write_text("")
 
     with pytest.raises(InvalidField, match="--data: ") as caught:
@@ -55,14 +50,14 @@ def test_a_directory_with_unrelated_files_is_refused_with_a_remedy(
     assert str(caught.value) == text_snapshot
 
 
-def test_a_path_that_is_a_file_is_refused(tmp_path: Path) -> None:
+def test_a_path_that_is_a_file_is_refused(tmp_path):
     (tmp_path / "file").write_text("")
 
     with pytest.raises(InvalidField, match="--data: cannot be used"):
         WorldDir(tmp_path / "file").prepare()
 
 
-def test_a_user_supplied_key_is_used(tmp_path: Path) -> None:
+def test_a_user_supplied_key_is_used(tmp_path):
     mine = key_files.generate()
     key_files.save(mine, tmp_path / "w/keys/aurora-0/g1.pem")
 
@@ -74,7 +69,7 @@ def test_a_user_supplied_key_is_used(tmp_path: Path) -> None:
     assert genesis.directory.members[0].keys[0].key_id == mine.key_id
 
 
-def test_a_lost_key_ring_file_is_rebuilt_from_the_keys(tmp_path: Path) -> None:
+def test_a_lost_key_ring_file_is_rebuilt_from_the_keys(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1)))
     ring = machine.home.ring("aurora-0")
     (tmp_path / "keys/aurora-0/ring.json").unlink()
@@ -82,7 +77,7 @@ def test_a_lost_key_ring_file_is_rebuilt_from_the_keys(tmp_path: Path) -> None:
     assert machine.home.ring("aurora-0") == ring
 
 
-def test_a_newer_format_is_not_reported_as_damage(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_newer_format_is_not_reported_as_damage(tmp_path, text_snapshot):
     (tmp_path / "world.json").write_text('{"format": 2, "manifests": []}')
     with pytest.raises(NewerFormat) as caught:
         WorldDir(tmp_path).manifests()
@@ -90,9 +85,7 @@ def test_a_newer_format_is_not_reported_as_damage(tmp_path: Path, text_snapshot:
 
 
 @pytest.mark.parametrize(("name", "remedy"), [("world.json", "agentworld up -f"), ("genesis.cbor", "backup")])
-def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(
-    tmp_path: Path, name: str, remedy: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(tmp_path, name, remedy, text_snapshot):
     home = WorldDir(tmp_path)
     write_file(tmp_path / name, b"{damaged")
 
@@ -103,9 +96,7 @@ def test_a_damaged_file_is_reported_with_its_path_and_a_remedy(
 
 
 @pytest.mark.parametrize("damage", [b"", b"{damaged", b"[1]", None], ids=["empty", "cut", "other", "a folder"])
-async def test_damaged_files_that_can_be_regenerated_are_set_aside_and_regenerated(
-    tmp_path: Path, damage: bytes | None
-) -> None:
+async def test_damaged_files_that_can_be_regenerated_are_set_aside_and_regenerated(tmp_path, damage):
     machine = OneMachine(tmp_path, declared(world(2)))
     machine.edit(key(generation=2))
     await machine.settle()
@@ -127,7 +118,7 @@ async def test_damaged_files_that_can_be_regenerated_are_set_aside_and_regenerat
     assert all(path.with_name(f"{path.name}.unusable").exists() for path in spoiled)
 
 
-def test_unknown_fields_in_a_node_configuration_are_ignored(tmp_path: Path) -> None:
+def test_unknown_fields_in_a_node_configuration_are_ignored(tmp_path):
     machine = OneMachine(tmp_path, declared(world(1)))
     path = tmp_path / "nodes/aurora-0/config.json"
     known = machine.home.node_config("aurora-0")
@@ -136,7 +127,7 @@ def test_unknown_fields_in_a_node_configuration_are_ignored(tmp_path: Path) -> N
     assert machine.home.node_config("aurora-0") == known
 
 
-def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_deleted_world_directory_is_not_recreated(tmp_path, text_snapshot):
     machine = OneMachine(tmp_path / "world", declared(world(1)))
     shutil.rmtree(tmp_path / "world")
 
@@ -150,9 +141,7 @@ def test_a_deleted_world_directory_is_not_recreated(tmp_path: Path, text_snapsho
     assert not (tmp_path / "world").exists()
 
 
-def test_a_file_system_without_symlinks_is_refused(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_file_system_without_symlinks_is_refused(tmp_path, monkeypatch, text_snapshot):
     def refuse(*_: object) -> None:
         raise PermissionError(errno.EPERM, "Operation not permitted")
 
@@ -162,9 +151,7 @@ def test_a_file_system_without_symlinks_is_refused(
     assert str(caught.value) == text_snapshot
 
 
-def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(tmp_path, text_snapshot):
     machine = OneMachine(tmp_path, declared(world(1)))
     write_file(tmp_path / "nodes/aurora-0/data/log/1.wal", b"blocks")
     machine.home.genesis_file.unlink()
@@ -174,7 +161,7 @@ def test_a_missing_genesis_is_not_regenerated_if_nodes_have_blocks(
     assert str(caught.value) == text_snapshot
 
 
-def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
+def test_files_are_written_only_when_they_change(tmp_path):
     path = tmp_path / "new" / "file"
 
     assert [write_file(path, b"a"), write_file(path, b"a"), write_file(path, b"b")] == [True, False, True]
@@ -182,7 +169,7 @@ def test_files_are_written_only_when_they_change(tmp_path: Path) -> None:
     assert [item.name for item in path.parent.iterdir()] == ["file"]
 
 
-def test_one_supervisor_holds_the_lock(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_one_supervisor_holds_the_lock(tmp_path, text_snapshot):
     first, second = SupervisorLock(tmp_path), SupervisorLock(tmp_path)
     assert not is_running(tmp_path)
     first.acquire()
@@ -196,7 +183,7 @@ def test_one_supervisor_holds_the_lock(tmp_path: Path, text_snapshot: SnapshotAs
     second.release()
 
 
-def test_the_lock_is_lost_if_its_directory_is_deleted_or_replaced(tmp_path: Path) -> None:
+def test_the_lock_is_lost_if_its_directory_is_deleted_or_replaced(tmp_path):
     folder = tmp_path / "world"
     write_file(folder / "genesis.cbor", b"")
     lock, other = SupervisorLock(folder), SupervisorLock(folder)
@@ -219,7 +206,7 @@ def test_the_lock_is_lost_if_its_directory_is_deleted_or_replaced(tmp_path: Path
 
 
 @needs_linux("/proc")
-def test_a_running_copy_of_a_world_directory_is_detected(tmp_path: Path) -> None:
+def test_a_running_copy_of_a_world_directory_is_detected(tmp_path):
     for name in ("original", "copy", "other"):
         write_file(tmp_path / name / "genesis.cbor", b"other" if name == "other" else b"one")
     code = "import sys, time; file = open(sys.argv[1], 'w'); print(flush=True); time.sleep(600)"
@@ -233,7 +220,7 @@ def test_a_running_copy_of_a_world_directory_is_detected(tmp_path: Path) -> None
             holder.kill()
 
 
-def test_unknown_fields_in_the_supervisor_record_are_ignored(tmp_path: Path) -> None:
+def test_unknown_fields_in_the_supervisor_record_are_ignored(tmp_path):
     lock = SupervisorLock(tmp_path)
     lock.acquire()
     newer = dataclasses.asdict(RECORD) | {"pid": os.getpid(), "colour": "red"}
@@ -245,7 +232,7 @@ def test_unknown_fields_in_the_supervisor_record_are_ignored(tmp_path: Path) -> 
     lock.release()
 
 
-def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path, text_snapshot):
     write_record(tmp_path, RECORD)
     assert (tmp_path / "supervisor.json").stat().st_mode & 0o777 == 0o600
     assert find_supervisor(tmp_path) is None
@@ -266,7 +253,7 @@ def test_the_record_of_a_dead_supervisor_is_ignored(tmp_path: Path, text_snapsho
     lock.release()
 
 
-def test_a_stale_record_is_not_attributed_to_the_next_supervisor(tmp_path: Path) -> None:
+def test_a_stale_record_is_not_attributed_to_the_next_supervisor(tmp_path):
     with subprocess.Popen(["true"]) as killed:
         pass
     write_record(tmp_path, dataclasses.replace(RECORD, pid=killed.pid))
@@ -279,7 +266,7 @@ def test_a_stale_record_is_not_attributed_to_the_next_supervisor(tmp_path: Path)
 
 
 @needs_linux("/proc")
-def test_free_ports_are_below_the_ephemeral_range() -> None:
+def test_free_ports_are_below_the_ephemeral_range():
     lowest = int(Path("/proc/sys/net/ipv4/ip_local_port_range").read_text().split()[0])
     port = free_port()
 
@@ -287,9 +274,7 @@ def test_free_ports_are_below_the_ephemeral_range() -> None:
     assert port < max(lowest, 32_768)
 
 
-def test_a_missing_loopback_address_is_reported_with_a_remedy(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_missing_loopback_address_is_reported_with_a_remedy(monkeypatch, text_snapshot):
     monkeypatch.setattr("agentworld_supervisor.ports.LOOPBACK", "192.0.2.1")
     with pytest.raises(NotAvailable, match=r"192\.0\.2\.1") as caught:
         free_port()
@@ -297,16 +282,16 @@ def test_a_missing_loopback_address_is_reported_with_a_remedy(
     assert caught.value.remedy
 
 
-def test_free_port_never_returns_the_same_port_twice() -> None:
+def test_free_port_never_returns_the_same_port_twice():
     assert len({free_port() for _ in range(500)}) == 500
 
 
-def test_start_time_is_known_only_for_existing_processes() -> None:
+def test_start_time_is_known_only_for_existing_processes():
     assert start_time(1) is not None
     assert start_time(2**22 + 1) is None
 
 
-def test_last_line_returns_the_last_nonempty_line_of_a_log(tmp_path: Path) -> None:
+def test_last_line_returns_the_last_nonempty_line_of_a_log(tmp_path):
     path = tmp_path / "log"
     assert last_line(path) == ""
     path.write_text("x" * 5000 + "\nTraceback\nValueError: no\n\n")

@@ -1,12 +1,7 @@
 """YAML and JSON manifests are parsed to the same values as in Kubernetes."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 import yaml
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_supervisor.yaml_documents import read_documents
@@ -29,23 +24,23 @@ from agentworld_supervisor.yaml_documents import read_documents
         ("1\t# one", 1),
     ],
 )
-def test_scalars_are_parsed_as_in_kubernetes(text: str, value: Any) -> None:
+def test_scalars_are_parsed_as_in_kubernetes(text, value):
     (document,) = read_documents(f"a: {text}\n".encode(), field="file")
     assert (document, type(document["a"])) == ({"a": value}, type(value))
 
 
-def test_keys_become_strings_and_merge_keys_are_supported() -> None:
+def test_keys_become_strings_and_merge_keys_are_supported():
     text = b"a: &a {1: x, b: 1}\nc: {<<: *a, b: 2}"
     assert read_documents(text, field="file") == [{"a": {"1": "x", "b": 1}, "c": {"1": "x", "b": 2}}]
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16", "utf-16-le"])
-def test_windows_files_are_read_also_after_they_were_joined(encoding: str) -> None:
+def test_windows_files_are_read_also_after_they_were_joined(encoding):
     parts = [text.encode(encoding) for text in ("a: |\r\n  ü\r\n", "---\r\nb: 2\r\n")]
     assert read_documents(b"".join(parts), field="file") == [{"a": "ü\n"}, {"b": 2}]
 
 
-def test_json_and_json_like_yaml_are_parsed() -> None:
+def test_json_and_json_like_yaml_are_parsed():
     text = b'{\n\t"a": "\\ud83c\\udf0d",\n\t"b": 4.0\n}\n{"a": 0.5}'
     assert read_documents(text, field="file") == [{"a": "\N{EARTH GLOBE EUROPE-AFRICA}", "b": 4}, {"a": 0.5}]
     assert read_documents(b'{"a": 1}\n---\n{"a": 2}', field="file") == [{"a": 1}, {"a": 2}]
@@ -77,7 +72,7 @@ def test_json_and_json_like_yaml_are_parsed() -> None:
         pytest.param("a: " + "[" * 1000, "", id="deep nesting"),
     ],
 )
-def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, text_snapshot: SnapshotAssertion) -> None:
+def test_parse_error_has_its_position_and_a_remedy(text, place, text_snapshot):
     with pytest.raises(InvalidField) as caught:
         read_documents(text.encode(), field="file")
     assert place in caught.value.message
@@ -98,7 +93,7 @@ def test_parse_error_has_its_position_and_a_remedy(text: str, place: str, text_s
         '{"kind": "Secret", "stringData": {"token": "9876543210987654321098" "other": ""}}',
     ],
 )
-def test_syntax_error_gives_the_position_but_no_part_of_a_secret(text: str) -> None:
+def test_syntax_error_gives_the_position_but_no_part_of_a_secret(text):
     with pytest.raises(InvalidField, match=r"line \d+, column \d+") as raised:
         read_documents(text.encode(), field="secret.yaml")
     assert "4321" not in f"{raised.value} {raised.value.as_dict()}"

@@ -1,7 +1,5 @@
 """The checks of a gateway's TLS certificate."""
 
-from __future__ import annotations
-
 import codecs
 import textwrap
 

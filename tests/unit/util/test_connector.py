@@ -1,7 +1,5 @@
 """A closed client has no open socket, even if its TLS server never answers the shutdown."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import socket

@@ -1,7 +1,5 @@
 """The install command suggested for missing packages targets the environment of the running Python."""
 
-from __future__ import annotations
-
 import shlex
 import sys
 import tomllib
@@ -20,7 +18,7 @@ def python(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "executable", PYTHON)
 
 
-def test_an_extra_is_installed_from_a_checkout_and_not_from_an_index() -> None:
+def test_an_extra_is_installed_from_a_checkout_and_not_from_an_index():
     need_extra("node", "json")
     with pytest.raises(SystemExit) as end:
         need_extra("node", "json", "no_such_module")
@@ -29,7 +27,7 @@ def test_an_extra_is_installed_from_a_checkout_and_not_from_an_index() -> None:
     assert shlex.split(command) == [PYTHON, "-m", "ensurepip", *INSTALL, ".[node]"]
 
 
-def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_libp2p_advice_lists_its_dependencies_and_installs_it_with_no_deps(monkeypatch):
     assert libp2p_notice() == ""
     monkeypatch.setattr("agentworld_util.extras.find_spec", lambda name: None if name == "libp2p" else name)
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())

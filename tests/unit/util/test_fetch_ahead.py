@@ -1,7 +1,5 @@
 """Readers of many items share round trips between them."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """A fork of the fork server behaves like a child process, and survives the faults of its server."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import os
@@ -58,7 +56,7 @@ def programs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Progra
             process.wait(SECONDS)
 
 
-def test_a_fork_has_its_own_surroundings_and_ends_like_a_program(programs: Programs, tmp_path: Path) -> None:
+def test_a_fork_has_its_own_surroundings_and_ends_like_a_program(programs, tmp_path):
     show = (
         "import os; print(os.getcwd(), os.getsid(0) == os.getpid(), *os.environ, os.environ['P'] == str(os.getppid()))"
     )
@@ -72,7 +70,7 @@ def test_a_fork_has_its_own_surroundings_and_ends_like_a_program(programs: Progr
         programs.start("", cwd=str(tmp_path / "nowhere"))
 
 
-async def test_signals_reach_a_fork_and_all_waiters_learn_its_exit_code(programs: Programs) -> None:
+async def test_signals_reach_a_fork_and_all_waiters_learn_its_exit_code(programs):
     process, other = programs.start(SLEEP), programs.start(SLEEP)
     server = psutil.Process(process.pid).parent()
     server.send_signal(signal.SIGINT)
@@ -88,7 +86,7 @@ async def test_signals_reach_a_fork_and_all_waiters_learn_its_exit_code(programs
     assert psutil.Process(other.pid).num_fds() <= 5
 
 
-def test_a_fork_is_watched_after_its_server_is_killed_and_the_next_one_gets_a_new_server(programs: Programs) -> None:
+def test_a_fork_is_watched_after_its_server_is_killed_and_the_next_one_gets_a_new_server(programs):
     process = programs.start(SLEEP)
     server = psutil.Process(process.pid).parent()
     server.kill()
@@ -99,7 +97,7 @@ def test_a_fork_is_watched_after_its_server_is_killed_and_the_next_one_gets_a_ne
     assert (process.wait(SECONDS), process.has_lost_server) == (forks.UNKNOWN_EXIT_CODE, True)
 
 
-def test_a_server_that_hangs_is_replaced(programs: Programs, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_server_that_hangs_is_replaced(programs, monkeypatch):
     server = psutil.Process(programs.start(SLEEP).pid).parent()
     server.suspend()
     with monkeypatch.context() as patch:
@@ -110,9 +108,7 @@ def test_a_server_that_hangs_is_replaced(programs: Programs, monkeypatch: pytest
     assert programs.run("") == (0, "")
 
 
-def test_after_an_upgrade_a_process_runs_only_the_new_code(
-    programs: Programs, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_after_an_upgrade_a_process_runs_only_the_new_code(programs, caplog):
     assert programs.run(SHOW_LIBRARY) == (0, "1 False\n")
     programs.library.write_text(programs.library.read_text().replace("= 1", "= 22"))
     assert [programs.run(SHOW_LIBRARY) for _ in range(2)] == [(0, "22 True\n")] * 2
@@ -120,9 +116,7 @@ def test_after_an_upgrade_a_process_runs_only_the_new_code(
     assert warning.endswith(f"because {programs.library} has changed")
 
 
-def test_a_failed_import_is_reported_and_does_not_prevent_the_start(
-    programs: Programs, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_failed_import_is_reported_and_does_not_prevent_the_start(programs, caplog):
     programs.library.write_text("raise RuntimeError('no engine')")
     assert programs.run("raise SystemExit(3)") == (3, "")
     assert caplog.messages[0].endswith("because importing library failed: no engine")
@@ -141,7 +135,7 @@ print(sum(resource.getrusage(resource.RUSAGE_CHILDREN)[:2]) >= 0.1)
 """
 
 
-def test_a_forked_server_passes_on_the_cpu_time_and_ignores_the_working_directory(tmp_path: Path) -> None:
+def test_a_forked_server_passes_on_the_cpu_time_and_ignores_the_working_directory(tmp_path):
     (tmp_path / "shadow.py").touch()
     environment = os.environ | {"PYTHONPATH": str(processes.ROOT)}
     result = processes.run([sys.executable, "-c", OWNER], cwd=tmp_path, env=environment)
@@ -151,7 +145,7 @@ def test_a_forked_server_passes_on_the_cpu_time_and_ignores_the_working_director
     )
 
 
-def test_no_module_of_a_fork_server_draws_a_random_value_at_its_import() -> None:
+def test_no_module_of_a_fork_server_draws_a_random_value_at_its_import():
     """All forks would share the value, and for example choose the same ports."""
     script = """
 import importlib, os, random, sys

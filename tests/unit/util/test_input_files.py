@@ -1,21 +1,17 @@
 """Arguments are decoded independently of the locale, and unreadable files are reported."""
 
-from __future__ import annotations
-
 import errno
 import os
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_util.input_files import read_file
 
 
-def test_argument_is_decoded_as_utf_8_in_any_locale() -> None:
+def test_argument_is_decoded_as_utf_8_in_any_locale():
     program = (
         "import sys; from agentworld_util.input_files import decode_argument as t; "
         "print(ascii(t(sys.argv[1], field='x')))"
@@ -25,9 +21,7 @@ def test_argument_is_decoded_as_utf_8_in_any_locale() -> None:
     assert subprocess.run(words, env=ascii_only, capture_output=True, check=True).stdout == rb"'Gr\xfc\xdfe'" + b"\n"
 
 
-def test_oversized_or_unreadable_file_is_reported_with_its_field(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_oversized_or_unreadable_file_is_reported_with_its_field(tmp_path, text_snapshot):
     (tmp_path / "large").write_bytes(b"12345")
     assert read_file(tmp_path / "large", max_bytes=5) == b"12345"
     with pytest.raises(InvalidField) as caught:

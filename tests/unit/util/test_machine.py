@@ -1,7 +1,5 @@
 """The limits of a container count, with both versions of cgroups."""
 
-from __future__ import annotations
-
 import os
 
 import pytest
@@ -50,7 +48,7 @@ MEMORY_USE = {
 
 
 @pytest.mark.parametrize("machine", MACHINES)
-def test_cores_and_memory(tmp_path, monkeypatch, machine: str) -> None:
+def test_cores_and_memory(tmp_path, monkeypatch, machine):
     files, cores, memory = MACHINES[machine]
     monkeypatch.setattr(os, "sched_getaffinity", lambda _pid: range(8), raising=False)
     files = {**files, "proc/self/status": "RssAnon:\t   3 kB"}
@@ -62,12 +60,12 @@ def test_cores_and_memory(tmp_path, monkeypatch, machine: str) -> None:
     assert memory_use(tmp_path) == MEMORY_USE.get(machine, (3072, None))
 
 
-def test_peak_memory_is_the_high_water_mark_of_the_process(tmp_path) -> None:
+def test_peak_memory_is_the_high_water_mark_of_the_process(tmp_path):
     assert peak_memory_bytes(tmp_path) == 0
     (tmp_path / "proc/self").mkdir(parents=True)
     (tmp_path / "proc/self/status").write_text("VmPeak:\t  9 kB\nVmHWM:\t   5 kB\nVmRSS:\t   3 kB\n")
     assert peak_memory_bytes(tmp_path) == 5120
 
 
-def test_memory_use_is_unknown_without_proc(tmp_path) -> None:
+def test_memory_use_is_unknown_without_proc(tmp_path):
     assert memory_use(tmp_path) == (None, None)

@@ -1,19 +1,14 @@
 """Operating system errors become one-sentence ``system_refused`` errors and are not logged repeatedly."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import logging
 import socket
 
-import pytest
-from syrupy.assertion import SnapshotAssertion
-
 from agentworld_util.os_errors import LoopErrorHandler, reason_of, system_refused
 
 
-def test_os_error_message_has_its_cause_path_and_remedy(text_snapshot: SnapshotAssertion) -> None:
+def test_os_error_message_has_its_cause_path_and_remedy(text_snapshot):
     error = PermissionError(errno.EACCES, "Permission denied", "/data/log")
     refused = system_refused(error)
     assert (refused.field, refused.message, refused.value) == ("path", "Permission denied", "/data/log")
@@ -22,9 +17,7 @@ def test_os_error_message_has_its_cause_path_and_remedy(text_snapshot: SnapshotA
     assert reason_of(socket.gaierror(-2, "Name or service not known")) == "Name or service not known"
 
 
-async def test_loop_handler_logs_repeated_os_errors_once_and_ignores_client_disconnects(
-    caplog: pytest.LogCaptureFixture,
-) -> None:
+async def test_loop_handler_logs_repeated_os_errors_once_and_ignores_client_disconnects(caplog):
     loop, errors = asyncio.get_running_loop(), LoopErrorHandler()
     with caplog.at_level(logging.INFO):
         for _ in range(100):

@@ -1,7 +1,5 @@
 """``agentworld alerts`` and ``agentworld dead-letters`` against a validator, with text and JSON output."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -9,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli import alert_requests
@@ -42,9 +39,7 @@ async def letters(alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> Runnin
     return node
 
 
-async def test_dead_letters_are_listed_shown_replayed_and_dropped(
-    letters: RunningNode, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_dead_letters_are_listed_shown_replayed_and_dropped(letters, text_snapshot):
     first, second, third = [letter["number"] for letter in await answer(letters, "dead-letters", "list")]
     shown = (await run(letters, "dead-letters", "list")).output
     assert re.split(r"\s{2,}", shown.splitlines()[-1].strip())[-1] == text_snapshot
@@ -69,9 +64,7 @@ async def test_dead_letters_are_listed_shown_replayed_and_dropped(
     assert third > second
 
 
-async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(
-    letters: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(letters, monkeypatch, text_snapshot):
     monkeypatch.setattr("agentworld_client.gateway._PAGE_ITEMS", 2)
     monkeypatch.setattr(dead_letters, "MAX_LETTERS_PER_COMMAND", 2)
     cut = await run(letters, "dead-letters", "list", "--count", 1, "-o", "json")
@@ -91,9 +84,7 @@ async def test_dead_letters_are_paginated_and_can_be_dropped_by_sink(
     assert [letter["sink"] for letter in await answer(letters, "dead-letters", "list")] == ["gone"]
 
 
-async def test_alerts_are_counted_and_sinks_tested(
-    letters: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_alerts_are_counted_and_sinks_tested(letters, monkeypatch, text_snapshot):
     (said,) = await answer(letters, "alerts", "list")
     assert (said["node_id"], said["accepted"], said["dead"]) == ("v0", 3, 3)
     assert "v0" in (await run(letters, "alerts", "list")).output
@@ -107,9 +98,7 @@ async def test_alerts_are_counted_and_sinks_tested(
     assert (await run(letters, "alerts", "test", "--key", key)).exit_code == 0
 
 
-async def test_alerts_list_on_a_gateway_suggests_a_validator(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_alerts_list_on_a_gateway_suggests_a_validator(alone, text_snapshot):
     await alone.start("v0")
     (gateway,) = await alone.start("g0")
     result = await run(gateway, "alerts", "list")

@@ -1,7 +1,5 @@
 """``agentworld audit`` and ``agentworld directory``: exporting and verifying the audit log and membership history."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -10,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE, app
@@ -53,9 +50,7 @@ async def answer(world: MemoryWorld, *words: object) -> Any:
 
 
 @pytest.mark.slow
-async def test_exported_log_verifies_and_tampering_is_detected(
-    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_exported_log_verifies_and_tampering_is_detected(world, tmp_path, text_snapshot):
     file = tmp_path / "audit-of-v0.jsonl"
     exported = await answer(world, "audit", "export", file)
     assert exported["entries"] == exported["last_sequence"] == 3
@@ -81,7 +76,7 @@ async def test_exported_log_verifies_and_tampering_is_detected(
     assert (empty.exit_code, empty.output) == (NOT_VERIFIED, text_snapshot)
 
 
-async def test_tail_prints_the_last_entries_as_text(world: MemoryWorld) -> None:
+async def test_tail_prints_the_last_entries_as_text(world):
     result = await run(world, "audit", "tail", "-n", 2, "--no-follow")
     first, second = result.output.splitlines()
     assert f"revocation key_id {LEAKED}" in first
@@ -89,7 +84,7 @@ async def test_tail_prints_the_last_entries_as_text(world: MemoryWorld) -> None:
     assert re.search(r"applied \(spring\) \w+ by \S", second)
 
 
-async def test_tail_follows_new_entries(world: MemoryWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_tail_follows_new_entries(world, monkeypatch):
     monkeypatch.setattr(audit, "POLL_SECONDS", 0.01)
     said: list[dict[str, Any]] = []
     monkeypatch.setattr(audit, "print_json", said.append)
@@ -105,9 +100,7 @@ async def test_tail_follows_new_entries(world: MemoryWorld, monkeypatch: pytest.
     assert said[-1]["about"]["key_id"] == "a" * 32
 
 
-async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(world, text_snapshot):
     genesis = world.material.genesis
     before = await answer(world, "directory", "verify", "--height", 2, "--genesis-hash", genesis_hash(genesis))
     assert (before["epoch"], before["signers"]) == (1, ["v0"])
@@ -127,7 +120,7 @@ async def test_directory_verify_proves_the_signers_of_a_height_from_the_genesis(
 
 
 @pytest.mark.slow
-async def test_epochs_are_listed_shown_and_compared(world: MemoryWorld) -> None:
+async def test_epochs_are_listed_shown_and_compared(world):
     assert [item["epoch"] for item in await answer(world, "directory", "history")] == [1, 2]
     assert (await answer(world, "directory", "show"))["reason"] == "spring"
     assert (await answer(world, "directory", "show", 1))["epoch"] == 1

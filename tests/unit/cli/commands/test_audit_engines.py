@@ -1,7 +1,5 @@
 """An audit names the engines, says when their stacks explain a difference, and never calls its own fault a forgery."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import errno
@@ -112,7 +110,7 @@ def error_of(*words: object, exit_code: int) -> dict[str, Any]:
 
 
 class TestEngineOfAnArchive:
-    def test_export_names_its_engine_without_changing_the_archive(self, tmp_path: Path) -> None:
+    def test_export_names_its_engine_without_changing_the_archive(self, tmp_path):
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("agentworld_client.audit.export.engine_name", lambda: OTHER_ENGINE)
             first = write_archive(tmp_path / "first.tar", a_chain())
@@ -138,7 +136,7 @@ class TestEngineOfAnArchive:
         ],
         ids=lambda note: ascii(note)[:40],
     )
-    def test_a_missing_unusable_or_foreign_note_is_ignored(self, archive: Path, note: object) -> None:
+    def test_a_missing_unusable_or_foreign_note_is_ignored(self, archive, note):
         path = archive.with_name("world.tar.engine")
         if note is None:
             path.unlink()
@@ -167,7 +165,7 @@ class TestEngineOfAnArchive:
 class TestEngineStack:
     @pytest.mark.parametrize("trigger", TRIGGERS)
     @pytest.mark.parametrize("side", ["replay", "block"])
-    def test_verify_fails_and_names_the_call_and_both_engines(self, tmp_path: Path, side: str, trigger: str) -> None:
+    def test_verify_fails_and_names_the_call_and_both_engines(self, tmp_path, side, trigger):
         with engine_stack(is_small=side == "block") as sandbox:
             chain = record(sandbox, trigger)
             archive = write_archive(tmp_path / "world.tar", chain, sandbox)
@@ -186,7 +184,7 @@ class TestEngineStack:
         }
         assert all(part in error["message"] for part in (action_id or "the beat", engine_name(), OTHER_ENGINE))
 
-    async def test_an_overflow_on_both_sides_does_not_excuse_a_forgery(self) -> None:
+    async def test_an_overflow_on_both_sides_does_not_excuse_a_forgery(self):
         with engine_stack(is_small=True) as sandbox:
             chain = record(sandbox)
             move = action("ada", "agent.move", {"to": [2, 0]}, 2)
@@ -203,14 +201,14 @@ class TestEngineStack:
         assert failure.value.difference is not None
 
     @pytest.mark.quick
-    def test_compare_explains_its_verdict(self, archives: Path) -> None:
+    def test_compare_explains_its_verdict(self, archives):
         with engine_stack(is_small=False):
             result = invoke("compare", archives / "small", "--source", archives / "normal", "--replay")
         assert (result.exit_code, "engine's stack" in " ".join(result.stdout.split())) == (NOT_VERIFIED, True)
 
     @pytest.mark.quick
     @pytest.mark.parametrize("side", ["replay", "block"])
-    async def test_a_node_explains_a_stored_block_and_the_block_of_a_peer(self, tmp_path: Path, side: str) -> None:
+    async def test_a_node_explains_a_stored_block_and_the_block_of_a_peer(self, tmp_path, side):
         with engine_stack(is_small=side == "block") as sandbox:
             chain = record(sandbox)
         with engine_stack(is_small=side == "replay") as sandbox:
@@ -227,9 +225,7 @@ class TestEngineStack:
 class TestOwnFaults:
     @pytest.mark.parametrize("fault", [SandboxFault("wasmtime has failed"), MemoryError(), RecursionError()], ids=repr)
     @pytest.mark.parametrize("name", ["verify", "export", "import", "compare"])
-    def test_a_failed_replay_blames_this_machine(
-        self, archives: Path, tmp_path: Path, name: str, fault: Exception
-    ) -> None:
+    def test_a_failed_replay_blames_this_machine(self, archives, tmp_path, name, fault):
         def fail(_call: object) -> None:
             raise type(fault)(*fault.args)
 
@@ -248,9 +244,7 @@ class TestOwnFaults:
 
     @pytest.mark.parametrize("is_wrapped", [False, True])
     @pytest.mark.parametrize("fault", [RecursionError, MemoryError])
-    def test_the_decoder_does_not_call_data_malformed_for_its_own_fault(
-        self, archive: Path, monkeypatch: pytest.MonkeyPatch, fault: type[Exception], is_wrapped: bool
-    ) -> None:
+    def test_the_decoder_does_not_call_data_malformed_for_its_own_fault(self, archive, monkeypatch, fault, is_wrapped):
         def fail(*_: object, **__: object) -> None:
             if is_wrapped:
                 raise cbor2.CBORDecodeError("error decoding array") from fault()
@@ -262,9 +256,7 @@ class TestOwnFaults:
         assert error_of("verify", archive, exit_code=FAILED)["code"] == "system_refused"
 
     @pytest.mark.parametrize("entry", [b"genesis.cbor", b"blocks/000000000004/", b"snapshot/chunk"])
-    def test_a_read_error_is_not_a_damaged_archive(
-        self, archive: Path, monkeypatch: pytest.MonkeyPatch, entry: bytes
-    ) -> None:
+    def test_a_read_error_is_not_a_damaged_archive(self, archive, monkeypatch, entry):
         bad_sector = archive.read_bytes().index(entry) + 512
 
         class FailingFile(io.FileIO):
@@ -282,9 +274,7 @@ class TestOwnFaults:
         error = error_of("verify", archive, "--replay", exit_code=FAILED)
         assert (error["field"], "this machine" in error["message"]) == ("archive", True)
 
-    def test_an_export_to_a_full_disk_leaves_no_file(
-        self, archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_an_export_to_a_full_disk_leaves_no_file(self, archive, tmp_path, monkeypatch):
         replace = Path.replace
 
         def replace_or_fail(path: Path, target: Path) -> None:
@@ -299,7 +289,7 @@ class TestOwnFaults:
 
     @pytest.mark.parametrize("height", [2, 7], ids=["journal", "snapshot"])
     @pytest.mark.parametrize("fault", [StorageFailed, GatewayUnreachable])
-    async def test_a_blob_that_cannot_be_read_is_not_invalid(self, fault: type[Exception], height: int) -> None:
+    async def test_a_blob_that_cannot_be_read_is_not_invalid(self, fault, height):
         async def fail(_content_hash: str) -> bytes:
             raise fault("the blob cannot be read now")
 
@@ -308,7 +298,7 @@ class TestOwnFaults:
         with pytest.raises(fault):
             await chain_at(source, source.world, height)
 
-    async def test_a_node_without_memory_stops_and_blames_its_machine(self, tmp_path: Path) -> None:
+    async def test_a_node_without_memory_stops_and_blames_its_machine(self, tmp_path):
         def fail(_call: object) -> None:
             raise MemoryError
 

@@ -1,7 +1,5 @@
 """``agentworld card``, ``bootstrap`` and ``join``, in the cases that need no running world."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import shutil
@@ -12,7 +10,6 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, NO_ANSWER, app
@@ -60,7 +57,7 @@ def error_of(*words: object, exit_code: int = FAILED) -> str:
     return refused(*words, exit_code=exit_code).rpartition("error (")[2]
 
 
-def test_card_is_stable_and_keeps_its_keys_when_the_address_changes() -> None:
+def test_card_is_stable_and_keeps_its_keys_when_the_address_changes():
     first = card("ada", "--address", "ada.example:4001")
     assert card("ada") == first
     moved = card("ada", "--address", "ada.example:4002", "--address", "[2001:db8::1]:4002")
@@ -76,7 +73,7 @@ def test_card_is_stable_and_keeps_its_keys_when_the_address_changes() -> None:
         *("198.18.0.256:4001", "198.18.1:4001", "[fe80::1]:4001", "[1:2]:4001", "0.0.0.1:4001"),
     ],
 )
-def test_invalid_address_is_refused_and_creates_no_files(address: str, tmp_path: Path) -> None:
+def test_invalid_address_is_refused_and_creates_no_files(address, tmp_path):
     message = refused("card", "ada", "--address", address)
     assert "--address" in message
     assert "host:port" in message
@@ -84,9 +81,7 @@ def test_invalid_address_is_refused_and_creates_no_files(address: str, tmp_path:
 
 
 @pytest.mark.quick
-def test_a_loopback_address_gets_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_loopback_address_gets_a_warning(tmp_path, monkeypatch, text_snapshot):
     (warning,) = warnings_of("card", "ada", "--address", "localhost:4001")
     assert "localhost:4001" in warning
     assert warning == text_snapshot
@@ -107,13 +102,8 @@ def test_a_loopback_address_gets_a_warning(
     ],
 )
 def test_an_address_that_another_founder_cannot_dial_gets_a_warning(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    address: str,
-    other: str,
-    warning: str,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+    tmp_path, monkeypatch, address, other, warning, text_snapshot
+):
     texts = [card("ada", "--address", address)["card"], card("bo", "--address", other)["card"]]
     monkeypatch.setenv(
         "XDG_DATA_HOME", str(tmp_path / "laptop")
@@ -123,7 +113,7 @@ def test_an_address_that_another_founder_cannot_dial_gets_a_warning(
     assert warnings == text_snapshot
 
 
-def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path, text_snapshot):
     manifest = party("ada", join={"addresses": ["0.0.0.0:4001"]})
     texts = [Party(tmp_path / "ada", SharedChain(), manifest).card().text()]
     texts.append(Party(tmp_path / "bo", SharedChain(), party("bo")).card().text())
@@ -136,14 +126,14 @@ def test_an_undialable_address_from_a_manifest_gets_a_warning(tmp_path: Path, te
     "template",
     ["Here is my card: {}.", "({})", "<{}>", "*{}*", "$ {}", "{}\n\nBest regards\nAda", "{0}\n> {0}", "_{}_\u200b"],
 )
-def test_cards_and_invitations_are_found_in_surrounding_text(template: str) -> None:
+def test_cards_and_invitations_are_found_in_surrounding_text(template):
     text = card("ada")["card"]
     assert load_card(template.format("\n".join(textwrap.wrap(text, 70)))) == load_card(text)
     invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=["ada.example:4001"])
     assert read_invitation(template.format(invitation.text()), field="INVITATION") == invitation
 
 
-def test_a_reply_that_quotes_another_card_is_refused(text_snapshot: SnapshotAssertion) -> None:
+def test_a_reply_that_quotes_another_card_is_refused(text_snapshot):
     own, quoted = card("ada")["card"], card("bo")["card"]
     with pytest.raises(InvalidField) as ambiguous:
         read_card(f"Mine: {own}\n> {quoted}", field="CARD")
@@ -153,13 +143,13 @@ def test_a_reply_that_quotes_another_card_is_refused(text_snapshot: SnapshotAsse
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
-def test_card_is_read_when_wrapped_quoted_or_reencoded(encoding: str, tmp_path: Path) -> None:
+def test_card_is_read_when_wrapped_quoted_or_reencoded(encoding, tmp_path):
     text = card("ada")["card"]
     (tmp_path / "mail").write_bytes("".join(f"> {line}\r\n" for line in textwrap.wrap(text, 70)).encode(encoding))
     assert load_card("mail") == load_card(text) == load_card("ada.card")
 
 
-def test_truncated_or_modified_card_is_refused(text_snapshot: SnapshotAssertion) -> None:
+def test_truncated_or_modified_card_is_refused(text_snapshot):
     text = card("ada", "--address", "ada.example:4001")["card"]
     whole, other = read_card(text, field=""), read_card(card("bo")["card"], field="")
     member = whole.members[0]
@@ -184,7 +174,7 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
+def test_arbitrary_token_content_raises_invalid_field(value):
     assert encode_value(value)
     with pytest.raises(InvalidField):
         read_card(party_cards._encode_token(party_cards.CARD, value), field="CARD")
@@ -192,9 +182,7 @@ def test_arbitrary_token_content_raises_invalid_field(value: Any) -> None:
         read_invitation(party_cards._encode_token(party_cards.INVITATION, [value, value, [value]]), field="INVITATION")
 
 
-def test_bootstrap_without_a_local_party_writes_a_genesis_to_sign(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_bootstrap_without_a_local_party_writes_a_genesis_to_sign(tmp_path, monkeypatch, text_snapshot):
     for name in ("ada", "bo", "cy"):
         card(name, "--address", f"{name}.example:4001")
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
@@ -208,13 +196,11 @@ def test_bootstrap_without_a_local_party_writes_a_genesis_to_sign(
     assert not read_draft((tmp_path / "genesis.cbor").read_bytes(), file="").lacks()
 
 
-def test_bootstrap_is_refused_if_no_party_has_an_address(text_snapshot: SnapshotAssertion) -> None:
+def test_bootstrap_is_refused_if_no_party_has_an_address(text_snapshot):
     assert error_of("bootstrap", "shared", card("ada")["card"], card("bo")["card"]) == text_snapshot
 
 
-def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_parties(monkeypatch, text_snapshot):
     card("ada")
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     nowhere = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[f"127.0.0.1:{free_port()}"]).text()
@@ -225,9 +211,7 @@ def test_join_reports_unreachable_peers_invalid_invitations_and_ambiguous_partie
 
 
 @pytest.mark.quick
-def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(tmp_path, monkeypatch):
     monkeypatch.setattr(shared_genesis, "RESPONSE_TIMEOUT_SECONDS", 0.3)
     shared = SharedWorld(tmp_path / "home" / "agentworld", ("ada", "bo"))
     shutil.rmtree(shared["bo"].home.folder)
@@ -240,9 +224,7 @@ def test_joining_again_points_to_the_existing_party_and_creates_no_second_one(
 
 @pytest.mark.quick
 @pytest.mark.parametrize("has_own_keys", [True, False])
-def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, has_own_keys: bool
-) -> None:
+def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(tmp_path, monkeypatch, has_own_keys):
     shared = SharedWorld(tmp_path / "lost")
     for key in ("di-0", "di-governance"):
         shared["di"].home.make_key(key, 2, asked=2)
@@ -260,9 +242,7 @@ def test_a_founder_that_returns_with_rotated_keys_is_not_told_to_replace_itself(
     assert ("--replace" in result.output, "prepare admit" in result.output) == (not has_own_keys, not has_own_keys)
 
 
-def test_founders_with_the_same_address_get_a_warning(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_founders_with_the_same_address_get_a_warning(tmp_path, monkeypatch, text_snapshot):
     texts = [card(name, "--address", "127.0.0.1:4001")["card"] for name in ("ada", "bo")]
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "laptop"))
     warnings = [line for line in warnings_of("bootstrap", "shared", *texts) if "127.0.0.1:4001" in line]
@@ -271,7 +251,7 @@ def test_founders_with_the_same_address_get_a_warning(
 
 
 @pytest.mark.long
-def test_join_gives_up_after_its_default_timeout(silent_address: str) -> None:
+def test_join_gives_up_after_its_default_timeout(silent_address):
     card("ada")
     invitation = Invitation(world_id="shared", genesis_hash="0" * 64, peers=[silent_address]).text()
     assert silent_address in refused("join", invitation, exit_code=NO_ANSWER)

@@ -1,7 +1,5 @@
 """``agentworld debug``, and the payloads that other commands show."""
 
-from __future__ import annotations
-
 import json
 import re
 import subprocess

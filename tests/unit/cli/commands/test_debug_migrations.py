@@ -1,7 +1,5 @@
 """``agentworld debug`` across migrations, the edits that a range cannot check, and the deployed source."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from types import SimpleNamespace

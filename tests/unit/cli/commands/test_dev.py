@@ -1,7 +1,5 @@
 """``agentworld dev``: choosing the world, and activating each saved version with a single governance key."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from pathlib import Path
@@ -11,7 +9,6 @@ from unittest.mock import AsyncMock
 
 import pytest
 from rich.text import Text
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.app import FAILED
 from agentworld_cli.commands import dev
@@ -28,9 +25,8 @@ from agentworld_client.submit import Agent
 from agentworld_core.errors import InvalidField, NotAvailable
 from agentworld_core.messages import Directory
 from agentworld_core.world.modules.genesis_modules import next_version
-from agentworld_node.node import Node
 from tests.unit.cli.commands.test_proposal import COUNTER, MANIFEST, done, here, node
-from tests.unit.cli.test_cli import Background, ada, background, invoke, material
+from tests.unit.cli.test_cli import ada, background, invoke, material
 from tests.unit.node.material import agent, signer
 from tests.unit.node.storage.format_v1_dirs import unpack
 
@@ -43,16 +39,11 @@ __all__ = ["ada", "background", "here", "material", "node"]  # fixtures
 @pytest.mark.parametrize(
     ("version", "after"), [("1.0.3", "1.0.4"), ("1.0.9", "1.0.10"), ("1.0.0-rc", "1.0.0-rc.1"), ("7", "7.1")]
 )
-def test_next_version_increments_the_patch_number_or_appends_one(version: str, after: str) -> None:
+def test_next_version_increments_the_patch_number_or_appends_one(version, after):
     assert next_version(version) == after
 
 
-async def test_a_migration_is_announced_before_the_world_starts(
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    capsys: pytest.CaptureFixture[str],
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_a_migration_is_announced_before_the_world_starts(tmp_path, monkeypatch, capsys, text_snapshot):
     async def refuse_to_start(*_arguments: object, **_options: object) -> None:
         raise NotAvailable("not in this test")
 
@@ -92,7 +83,7 @@ async def choose(file: Path, gateway: str | None = None, *, port: int | None = N
     return await target.choose_target([file], gateway, port=port, fresh=fresh)
 
 
-async def test_dev_prefers_its_own_world_and_stays_out_of_that_of_another_project(tmp_path: Path, worlds) -> None:
+async def test_dev_prefers_its_own_world_and_stays_out_of_that_of_another_project(tmp_path, worlds):
     file, other = tmp_path / "Fischmärkte.py", tmp_path / "a" / "Fischmärkte.py"
     assert dev_world_dir(file).name.startswith("fischmarkte-")
     worlds.append(LocalWorld("fischmarkte", dev_world_dir(other), True, DEFAULT))
@@ -109,7 +100,7 @@ async def test_dev_prefers_its_own_world_and_stays_out_of_that_of_another_projec
             await choose(file, **options)
 
 
-async def test_dev_starts_and_resets_its_stopped_world_although_the_gateway_names_it(tmp_path: Path, worlds) -> None:
+async def test_dev_starts_and_resets_its_stopped_world_although_the_gateway_names_it(tmp_path, worlds):
     file = tmp_path / "lake.py"
     worlds.append(LocalWorld("lake", dev_world_dir(file), False, "http://127.0.0.1:8082"))
     assert await choose(file, "http://localhost:8082/", fresh=True) == Target(port=8082, is_named=True)
@@ -118,8 +109,8 @@ async def test_dev_starts_and_resets_its_stopped_world_although_the_gateway_name
 
 
 async def test_dev_replaces_and_prunes_only_its_own_modules_in_a_world_that_was_not_named(
-    tmp_path: Path, worlds, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    tmp_path, worlds, monkeypatch
+):
     lake, pond, dice = (tmp_path / f"{name}.py" for name in ("lake", "pond", "dice"))
     elsewhere = tmp_path / "b" / "lake.py"
     client = AsyncMock()
@@ -146,9 +137,7 @@ async def test_dev_replaces_and_prunes_only_its_own_modules_in_a_world_that_was_
         assert await own.find_owner(client, "pond", pond) == owner
 
 
-def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
-    node: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_dev_refuses_a_world_that_one_local_key_cannot_govern(node, tmp_path, monkeypatch, text_snapshot):
     def refused(*words: object) -> str:
         result = invoke("dev", *words)
         assert result.exit_code == FAILED, result.output
@@ -169,9 +158,7 @@ def test_dev_refuses_a_world_that_one_local_key_cannot_govern(
 
 
 @pytest.mark.slow
-def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
-    node: Node, background: Background
-) -> None:
+def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(node, background):
     code, given = COUNTER.read_bytes(), json.loads(MANIFEST.read_text())
 
     async def enact(**changed: Any) -> int:
@@ -191,7 +178,7 @@ def test_enact_activates_a_module_in_a_few_blocks_and_leaves_no_proposal_open(
     assert done("module", "show", "counter")["manifest"]["version"] == "1.0.1"
 
 
-def test_actions_are_throttled_per_kind() -> None:
+def test_actions_are_throttled_per_kind():
     workshop = DevSession(
         GatewayClient("http://127.0.0.1:1"), "", [agent("ada"), agent("bob")], Output.table, origins=AsyncMock()
     )
@@ -207,7 +194,7 @@ def test_actions_are_throttled_per_kind() -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("failing", ["find_unused_tables", "read_record"])
-async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, monkeypatch, capsys, failing) -> None:
+async def test_an_unreachable_gateway_after_a_save_does_not_end_dev(tmp_path, monkeypatch, capsys, failing):
     script = tmp_path / "lake.py"
     script.write_text(
         "from agentworld import on, start\nstart({'fish': 1})\n@on('lake.fish')\ndef fish(state, action): pass\n"

@@ -1,10 +1,7 @@
 """``agentworld directory restore`` resubmits signed membership directories from a copy, and reports refusals."""
 
-from __future__ import annotations
-
 import asyncio
 import json
-from pathlib import Path
 from typing import Any
 
 from typer.testing import CliRunner
@@ -22,7 +19,7 @@ async def restore(world: MemoryWorld, source: object) -> tuple[int, list[dict[st
     return result.exit_code, json.loads(result.output)
 
 
-async def test_lost_epochs_are_restored_from_a_gateway_or_data_directory(tmp_path: Path) -> None:
+async def test_lost_epochs_are_restored_from_a_gateway_or_data_directory(tmp_path):
     places = [tmp_path / "copy", tmp_path / "lost"]
     for place in places:
         place.mkdir()

@@ -1,7 +1,5 @@
 """``agentworld effect`` against a node whose module requests an external effect."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from collections.abc import Iterator
@@ -9,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.app import FAILED
 from agentworld_cli.commands import effect, proposal
@@ -88,9 +85,7 @@ def memory(node: Node) -> bytes:
     return node.ledger.chain.tree.get(b"modstate/courier") or b""
 
 
-def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
-    node: Node, worker: tuple[str, str], text_snapshot: SnapshotAssertion
-) -> None:
+def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(node, worker, text_snapshot):
     (waiting,) = done("effect", "list")["effects"]
     assert (waiting["intent"], waiting["kind"], waiting["ref"]) == (1, "mail.send", "letter")
     shown = done("effect", "show", 1)
@@ -110,8 +105,8 @@ def test_effect_is_shown_settled_once_and_its_receipt_reaches_the_module(
 
 
 def test_invalid_or_unauthorized_receipt_is_refused_and_a_failure_settles_the_effect(
-    node: Node, gov: tuple[str, str], worker: tuple[str, str], ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-) -> None:
+    node, gov, worker, ada, text_snapshot
+):
     for receipt, key, says in (
         ("{", worker, "RECEIPT"),
         ("[]", worker, "RECEIPT"),
@@ -131,9 +126,7 @@ def test_invalid_or_unauthorized_receipt_is_refused_and_a_failure_settles_the_ef
     assert b"letter failed None None" in memory(node)
 
 
-def test_effect_worker_api_reads_parameters_and_settles_once(
-    node: Node, running: RunningNode, background: Background
-) -> None:
+def test_effect_worker_api_reads_parameters_and_settles_once(node, running, background):
     async def work() -> None:
         async with running.client() as client:
             (waiting,) = await waiting_effects(client)

@@ -1,7 +1,5 @@
 """``agentworld events``, ``follow`` and ``read_history`` give the same complete answer from every source."""
 
-from __future__ import annotations
-
 import asyncio
 import csv
 import re

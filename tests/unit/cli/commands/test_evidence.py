@@ -1,14 +1,10 @@
 """``agentworld evidence check`` with bare equivocation evidence, as base64 or bytes, from a pipe or a file."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import json
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, NOT_VERIFIED, app
@@ -44,7 +40,7 @@ def says(result: Result) -> str:
 
 
 class TestWithPublicKey:
-    def test_base64_evidence_is_verified_with_the_validator_key(self) -> None:
+    def test_base64_evidence_is_verified_with_the_validator_key(self):
         result = check("-", "--public-key", KEY, "--output", "json", stdin=text(proof()))
         assert result.exit_code == 0, result.output
         facts = json.loads(result.output)
@@ -53,17 +49,17 @@ class TestWithPublicKey:
         assert facts["keys"] == [signer("v1").key_id]
         assert "genesis" not in facts, "nothing is known of one"
 
-    def test_file_may_hold_base64_wrapped_base64_or_bytes(self, tmp_path: Path) -> None:
+    def test_file_may_hold_base64_wrapped_base64_or_bytes(self, tmp_path):
         file = tmp_path / "proof"
         whole = text(proof())
         for data in (whole.encode(), "\n".join([whole[:76], whole[76:], ""]).encode(), encode(proof())):
             file.write_bytes(data)
             assert check(file, "--public-key", KEY).exit_code == 0
 
-    def test_bytes_are_read_from_standard_input(self) -> None:
+    def test_bytes_are_read_from_standard_input(self):
         assert check("-", "--public-key", KEY, stdin=encode(proof())).exit_code == 0
 
-    def test_evidence_signed_with_two_keys_needs_both(self) -> None:
+    def test_evidence_signed_with_two_keys_needs_both(self):
         votes = [
             sign(
                 draft_vote(
@@ -94,23 +90,23 @@ class TestWithPublicKey:
             Equivocation(proof().first, proof(height=6).second),
         ],
     )
-    def test_invalid_evidence_is_refused(self, item: Equivocation, text_snapshot: SnapshotAssertion) -> None:
+    def test_invalid_evidence_is_refused(self, item, text_snapshot):
         refused = check("-", "--public-key", KEY, stdin=text(item))
         assert (refused.exit_code, says(refused)) == (NOT_VERIFIED, text_snapshot)
 
-    def test_key_of_another_validator_fails_verification(self) -> None:
+    def test_key_of_another_validator_fails_verification(self):
         refused = check("-", "--public-key", signer("v2").public_key.hex(), stdin=text(proof()))
         assert refused.exit_code == NOT_VERIFIED
         assert signer("v1").key_id in says(refused)
 
     @pytest.mark.parametrize("key", ["", "xyz", "ab" * 31, "é" * 64])
-    def test_malformed_public_key_is_refused(self, key: str) -> None:
+    def test_malformed_public_key_is_refused(self, key):
         refused = check("-", "--public-key", key, stdin=text(proof()))
         assert (refused.exit_code, "--public-key" in says(refused)) == (FAILED, True)
 
 
 class TestInvalidUsage:
-    def test_bare_evidence_needs_a_public_key_or_a_source(self) -> None:
+    def test_bare_evidence_needs_a_public_key_or_a_source(self):
         refused = check("-", stdin=text(proof()))
         assert refused.exit_code == FAILED
         assert "--public-key" in says(refused)
@@ -125,7 +121,7 @@ class TestInvalidUsage:
             (["--source", "x"], EvidenceFile(GENESIS, (), proof())),
         ],
     )
-    def test_conflicting_options_are_refused(self, words: list[str], item: Equivocation | EvidenceFile) -> None:
+    def test_conflicting_options_are_refused(self, words, item):
         refused = check("-", *words, stdin=text(item))
         assert (refused.exit_code, words[0] in says(refused)) == (FAILED, True)
 
@@ -142,14 +138,14 @@ class TestInvalidUsage:
             pytest.param(b"\xff\xfe", id="byte-order-mark"),
         ],
     )
-    def test_input_that_is_not_evidence_is_reported(self, stdin: str | bytes, text_snapshot: SnapshotAssertion) -> None:
+    def test_input_that_is_not_evidence_is_reported(self, stdin, text_snapshot):
         refused = check("-", "--public-key", KEY, "-o", "json", stdin=stdin)
         error = json.loads(refused.stderr)["error"]
         assert (refused.exit_code, error["field"]) == (FAILED, "FILE")
         assert error["message"].partition(":")[0] == text_snapshot  # The cause may be a text of the standard library.
 
 
-def test_evidence_file_is_read_from_a_pipe_as_base64_or_bytes() -> None:
+def test_evidence_file_is_read_from_a_pipe_as_base64_or_bytes():
     file = EvidenceFile(GENESIS, (), proof())
     for stdin in (text(file), text(file).encode("utf-16"), encode(file)):
         result = check("-", "--genesis-hash", genesis_hash(GENESIS), stdin=stdin)

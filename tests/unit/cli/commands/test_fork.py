@@ -1,7 +1,5 @@
 """``agentworld fork`` atomically creates the directory of a new world from the state of another."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -9,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import Result
 
 from agentworld.world import World
@@ -56,7 +53,7 @@ def archive(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: Path) -> None:
+def test_fork_creates_the_initial_state_and_manifests(archive, tmp_path):
     folder = tmp_path / "test"
     (tmp_path / "lake.py").write_text(RULES)
     modules = ("--module", tmp_path / "lake.py", "--module", COUNTER)
@@ -75,9 +72,7 @@ def test_fork_creates_the_initial_state_and_manifests(archive: Path, tmp_path: P
     assert "not empty" in invoke("fork", "--as", "test", *words).stderr
 
 
-def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(
-    archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(archive, tmp_path, text_snapshot):
     (tmp_path / "lake.py").write_text(RULES)
     words = ["fork", "--source", archive, "--module"]
     beside = invoke(*words, tmp_path / "lake.py", "--as", "one", "--data", tmp_path / "one").stdout
@@ -89,9 +84,7 @@ def test_module_replaces_only_the_one_of_its_name_and_kept_modules_are_listed(
     assert "counter 1.0.0" not in instead
 
 
-def test_failed_fork_leaves_no_files(
-    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_failed_fork_leaves_no_files(archive, tmp_path, monkeypatch, text_snapshot):
     words = ["--source", archive, "--data", tmp_path / "new"]
     assert invoke("fork", "--as", "aurora", *words).stderr == text_snapshot
     assert invoke("fork", "--as", "No name", *words).exit_code == FAILED
@@ -103,9 +96,7 @@ def test_failed_fork_leaves_no_files(
 
 
 @pytest.mark.quick
-def test_fork_can_replace_the_seed_and_the_fuel_limit_and_a_reset_keeps_its_origin(
-    archive: Path, tmp_path: Path
-) -> None:
+def test_fork_can_replace_the_seed_and_the_fuel_limit_and_a_reset_keeps_its_origin(archive, tmp_path):
     words = ["fork", "--as", "test", "--source", archive, "--data", tmp_path / "test"]
     assert "--seed: must have 1 to 256 characters" in invoke(*words, "--seed", "").stderr
     assert invoke(*words, "--seed", 8, "--fuel-limit", 10**9).exit_code == 0
@@ -121,9 +112,7 @@ def test_fork_can_replace_the_seed_and_the_fuel_limit_and_a_reset_keeps_its_orig
     ("fuel_limit", "options", "expected"),
     [(None, [], 10**7), (None, ["--fuel-limit", 10**9], 10**9), (10**8, [], 10**8), (10**13, [], 10**7)],
 )
-def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
-    tmp_path: Path, fuel_limit: int | None, options: list[object], expected: int
-) -> None:
+def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(tmp_path, fuel_limit, options, expected):
     world = World(fuel_limit=fuel_limit)
     world.agent("ada")
     result = fork_of(world, tmp_path, *options)
@@ -134,7 +123,7 @@ def test_a_fork_of_an_in_process_world_gets_the_limits_of_nodes_and_says_so(
 
 
 @pytest.mark.parametrize("seed", ["", 7])
-def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp_path: Path, seed: str | int) -> None:
+def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp_path, seed):
     world = World(seed=seed)
 
     async def play() -> None:
@@ -166,7 +155,7 @@ def test_a_fork_of_an_in_process_world_has_no_key_that_follows_from_the_seed(tmp
     ],
     ids=["copy", "seeded copy", "fork of a copy", "fork with another seed"],
 )
-def test_a_fork_has_no_key_that_an_earlier_world_has_derived(archive: Path, tmp_path: Path, create: Any) -> None:
+def test_a_fork_has_no_key_that_an_earlier_world_has_derived(archive, tmp_path, create):
     world = create(archive)
     world.agents(["ada", "bob"])
     fork_of(world, tmp_path)
@@ -175,7 +164,7 @@ def test_a_fork_has_no_key_that_an_earlier_world_has_derived(archive: Path, tmp_
     assert set(after.values()).isdisjoint(agent_keys_of(world._chain.state.tree).values())
 
 
-def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: Path) -> None:
+def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path):
     world = World()
 
     async def play() -> None:
@@ -188,7 +177,7 @@ def test_a_fork_starts_from_the_verified_state_if_it_discards_no_key(tmp_path: P
     assert first.state_root == json.loads(result.stdout)["origin"]["state_root"] == world.state_root
 
 
-def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive: Path, tmp_path: Path) -> None:
+def test_compare_shows_the_actions_of_a_fork_and_its_origin(archive, tmp_path):
     world = World(COUNTER, name="aurora", beat_ms=0)
     world.agent("ada").act("counter.add", by=5)
     future = world.fork("test")

@@ -1,7 +1,5 @@
 """``agentworld governance``: preparing a document, signing it offline, and submitting it."""
 
-from __future__ import annotations
-
 import asyncio
 import errno
 import json
@@ -11,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, app
@@ -49,9 +46,7 @@ async def answer(*words: object, exit_code: int = 0) -> Any:
     return json.loads(result.output)
 
 
-async def test_separately_signed_copies_are_merged_to_change_governance(
-    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_separately_signed_copies_are_merged_to_change_governance(world, tmp_path, text_snapshot):
     new = signer("new").public_key.hex()
     prepared = await answer("prepare", "directory", "--add-key", new, "--threshold", 2, "--reason", "two of us")
     file, copy = tmp_path / "directory-2.cbor", tmp_path / "copy.cbor"
@@ -71,9 +66,7 @@ async def test_separately_signed_copies_are_merged_to_change_governance(
 
 
 @pytest.mark.slow
-async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(
-    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(world, tmp_path, text_snapshot):
     await answer("prepare", "revoke", LEAKED, "--reason", "stolen", "--out", "leaked.cbor")
     refused = await run("sign", "leaked.cbor", "--key", "new.pem")
     assert refused.exit_code == FAILED
@@ -91,7 +84,7 @@ async def test_revocation_is_submitted_and_a_non_governance_key_may_not_sign(
 
 
 @pytest.mark.slow
-async def test_no_command_revokes_the_key_of_an_agent_without_naming_the_right_way(world: MemoryWorld) -> None:
+async def test_no_command_revokes_the_key_of_an_agent_without_naming_the_right_way(world):
     key = signer("ada")
     await answer("prepare", "revoke", key.key_id, "--out", "ada.cbor")
     async with connect(world.nodes["v0"].url, key=key, agent="ada") as ada:
@@ -108,9 +101,7 @@ async def test_no_command_revokes_the_key_of_an_agent_without_naming_the_right_w
     assert not world.nodes["v0"].node.ledger.revocations.key_ids
 
 
-async def test_file_signed_inside_a_world_directory_needs_no_submit(
-    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_file_signed_inside_a_world_directory_needs_no_submit(world, tmp_path, text_snapshot):
     folder = tmp_path / "agentworld" / "aurora"
     (folder / "keys").mkdir(parents=True)
     (folder / "genesis.cbor").write_bytes(b"")
@@ -123,7 +114,7 @@ async def test_file_signed_inside_a_world_directory_needs_no_submit(
     assert "agentworld governance submit own.cbor" in (await run("sign", "own.cbor", "--key", "gov.pem")).output
 
 
-async def test_revoking_an_untrusted_key_prints_a_warning(world: MemoryWorld, text_snapshot: SnapshotAssertion) -> None:
+async def test_revoking_an_untrusted_key_prints_a_warning(world, text_snapshot):
     lines = []
     for key_id in (signer("v0").key_id, "ab" * 16):
         prepared = await run("prepare", "revoke", key_id, "--out", "lost.cbor")
@@ -148,9 +139,7 @@ async def test_revoking_an_untrusted_key_prints_a_warning(world: MemoryWorld, te
     ],
     ids=["key-id", "remove-key", "add-key", "threshold", "not-a-document", "missing-file"],
 )
-async def test_invalid_arguments_are_refused(
-    world: MemoryWorld, words: tuple[object, ...], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_invalid_arguments_are_refused(world, words, field, text_snapshot):
     result = await run(*words)
     assert (result.exit_code, field in result.output) == (FAILED, True), result.output
     assert result.output.replace(os.strerror(errno.ENOENT), "<ENOENT>") == text_snapshot
@@ -158,9 +147,7 @@ async def test_invalid_arguments_are_refused(
 
 
 @pytest.mark.slow
-async def test_a_proposal_shows_the_party_behind_a_self_chosen_agent_name(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_proposal_shows_the_party_behind_a_self_chosen_agent_name(world, monkeypatch):
     monkeypatch.setattr(governance, "key_names", lambda _directory: {signer("gov").key_id: "cy"})
 
     async def proposal(*words: str) -> str:
@@ -173,9 +160,7 @@ async def test_a_proposal_shows_the_party_behind_a_self_chosen_agent_name(
         assert "party cy, as agent ada" in await proposal(*words)
 
 
-async def test_preparing_a_document_again_keeps_the_file_with_the_signatures(
-    world: MemoryWorld, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_preparing_a_document_again_keeps_the_file_with_the_signatures(world, tmp_path, text_snapshot):
     words, file = ("prepare", "directory", "--add-key", signer("new").public_key.hex()), tmp_path / "directory-2.cbor"
     kept = tmp_path / "directory-2.cbor.former-1"
     for _ in range(2):

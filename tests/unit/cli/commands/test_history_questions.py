@@ -3,8 +3,6 @@
 `QUESTION_SEEDS=50 make unit ARGS='-k random_questions'` asks more random questions.
 """
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import re

@@ -1,15 +1,11 @@
 """The offline ``agentworld module`` commands: ``check``, ``run``, ``compare`` and ``build``."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os
 from pathlib import Path
-from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli import json_values
@@ -32,7 +28,7 @@ def invoke(*words: object) -> Result:
     return CliRunner().invoke(app, ["module", *(str(word) for word in words)])
 
 
-def test_check_prints_the_hash_size_and_entry_points() -> None:
+def test_check_prints_the_hash_size_and_entry_points():
     result = invoke("check", EXAMPLE / "counter.wasm", "-o", "json")
     manifest = json.loads((EXAMPLE / "manifest.json").read_text())
     assert json.loads(result.stdout) == {
@@ -44,7 +40,7 @@ def test_check_prints_the_hash_size_and_entry_points() -> None:
     assert content_id((EXAMPLE / "counter.wasm").read_bytes()) in invoke("check", EXAMPLE / "counter.wasm").stdout
 
 
-def test_check_reports_an_invalid_module(tmp_path: Path) -> None:
+def test_check_reports_an_invalid_module(tmp_path):
     for name, content, words in (("text", b"(module)", "binary"), ("other", module(), "call")):
         (tmp_path / name).write_bytes(content)
         result = invoke("check", tmp_path / name, "--entry", "call")
@@ -55,7 +51,7 @@ def test_check_reports_an_invalid_module(tmp_path: Path) -> None:
     assert (missing.exit_code, os.strerror(errno.ENOENT) in missing.stderr) == (FAILED, True)
 
 
-def test_run_keeps_the_state_between_calls(tmp_path: Path) -> None:
+def test_run_keeps_the_state_between_calls(tmp_path):
     words = ("run", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json", "--state", tmp_path / "state", "-o", "json")
     totals = []
     for _ in range(3):
@@ -66,7 +62,7 @@ def test_run_keeps_the_state_between_calls(tmp_path: Path) -> None:
     assert (tmp_path / "state").read_bytes() == encode_value([15, 3])
 
 
-def test_run_prints_the_output_and_the_fuel() -> None:
+def test_run_prints_the_output_and_the_fuel():
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json")
     assert "fuel used" in result.stdout
     assert '"total": 5' in result.stdout
@@ -87,7 +83,7 @@ def pay(state, action):
 
 
 @pytest.mark.slow
-def test_run_reads_a_world_file_and_writes_changed_rows_back(tmp_path: Path) -> None:
+def test_run_reads_a_world_file_and_writes_changed_rows_back(tmp_path):
     (rules := tmp_path / "town.py").write_text(TOWN)
     action = {"action_id": "a1", "actor_id": "ada", "kind": "town.pay", "payload": {}}
     call = {"ctx": {"module_id": "town"}, "action": {"$cbor": action}}
@@ -120,7 +116,7 @@ def build(state, action):
 
 
 @pytest.mark.slow
-def test_run_keeps_the_order_and_the_tuples_of_the_state_and_the_world_file(tmp_path: Path) -> None:
+def test_run_keeps_the_order_and_the_tuples_of_the_state_and_the_world_file(tmp_path):
     (rules := tmp_path / "maze.py").write_text(WALLS)
     action = {"action_id": "a1", "actor_id": "ada", "kind": "maze.build", "payload": {}}
     state = {"z": {"$tuple": [1]}, "a": 0}
@@ -148,9 +144,7 @@ def batch_answering(body: str) -> bytes:
         pytest.param("(unreachable)", FAILED, id="trap"),
     ],
 )
-def test_compare_checks_batch_outputs_against_single_calls(
-    tmp_path: Path, answer: str, exit_code: int, text_snapshot: SnapshotAssertion
-) -> None:
+def test_compare_checks_batch_outputs_against_single_calls(tmp_path, answer, exit_code, text_snapshot):
     (tmp_path / "m.wasm").write_bytes(batch_answering(answer))
     result = invoke("compare", tmp_path / "m.wasm", "-i", EXAMPLE / "input.json", "--items", 2)
     assert result.exit_code == exit_code
@@ -158,7 +152,7 @@ def test_compare_checks_batch_outputs_against_single_calls(
     assert "".join(result.output.splitlines()[0].partition(": trap")[:2]).strip() == text_snapshot
 
 
-def test_compare_passes_the_state_from_one_item_to_the_next(tmp_path: Path) -> None:
+def test_compare_passes_the_state_from_one_item_to_the_next(tmp_path):
     words = ("compare", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json", "-o", "json", "--items", 30)
     shown = json.loads(invoke(*words).stdout)
     assert (shown["items"], shown["answers"]) == (30, 30)
@@ -169,7 +163,7 @@ def test_compare_passes_the_state_from_one_item_to_the_next(tmp_path: Path) -> N
     assert "--input" in refused.stderr
 
 
-def test_run_passes_binary_input_and_output_through(tmp_path: Path) -> None:
+def test_run_passes_binary_input_and_output_through(tmp_path):
     (tmp_path / "echo.wasm").write_bytes(module())
     (tmp_path / "input.bin").write_bytes(b"\xff\xfe no document")
     result = invoke("run", tmp_path / "echo.wasm", "-i", tmp_path / "input.bin", "-o", "json")
@@ -177,13 +171,13 @@ def test_run_passes_binary_input_and_output_through(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["INPUT.JSON", "input.txt", "input"])
-def test_json_input_is_detected_by_content_regardless_of_file_name(tmp_path: Path, name: str) -> None:
+def test_json_input_is_detected_by_content_regardless_of_file_name(tmp_path, name):
     (tmp_path / name).write_bytes((EXAMPLE / "input.json").read_text().encode("utf-16"))
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / name, "-o", "json")
     assert json.loads(result.stdout)["output"]["emits"][0]["payload"]["total"] == 5
 
 
-def test_run_reports_why_a_call_failed(tmp_path: Path) -> None:
+def test_run_reports_why_a_call_failed(tmp_path):
     run = ("run", EXAMPLE / "counter.wasm", "-i", EXAMPLE / "input.json")
     for more, reason in ((("--fuel", 5), "out_of_fuel"), (("--entry", "call"), "exports")):
         result = invoke(*run, *more)
@@ -197,14 +191,14 @@ def test_run_reports_why_a_call_failed(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "{", '{"$hex": "0"}', '{"$hex": 1}', "[1e400]", "[" * 100_000, "[NaN]"])
-def test_invalid_json_input_is_refused(tmp_path: Path, text: str) -> None:
+def test_invalid_json_input_is_refused(tmp_path, text):
     (tmp_path / "input.json").write_text(text)
     result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / "input.json")
     assert result.exit_code == FAILED
     assert "--input" in result.stderr
 
 
-def test_state_option_requires_a_map_as_input(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_state_option_requires_a_map_as_input(tmp_path, text_snapshot):
     for name, content in (("a.json", b"[1]"), ("a.bin", b"\x01"), ("b.bin", b"\xff")):
         (tmp_path / name).write_bytes(content)
         result = invoke("run", EXAMPLE / "counter.wasm", "-i", tmp_path / name, "--state", tmp_path / "state")
@@ -229,17 +223,17 @@ def test_state_option_requires_a_map_as_input(tmp_path: Path, text_snapshot: Sna
         encode_value([1, {"x": b""}]),
     ],
 )
-def test_values_round_trip_through_their_json_form(value: Any) -> None:
+def test_values_round_trip_through_their_json_form(value):
     assert json_values.parse(json.dumps(json_values.render(value)), field="x") == value
 
 
-def test_integer_above_64_bits_is_refused() -> None:
+def test_integer_above_64_bits_is_refused():
     with pytest.raises(InvalidField):
         json_values.parse(str(2**64), field="x")
 
 
 @pytest.mark.slow
-def test_build_lists_the_kinds_of_all_subscriptions(tmp_path: Path) -> None:
+def test_build_lists_the_kinds_of_all_subscriptions(tmp_path):
     kinds = [f"lake.a{number:02}" for number in range(20)]
     (script := tmp_path / "lake.py").write_text(
         f"from agentworld import on\nfor kind in {kinds}: on(kind)(lambda *_: 1)"
@@ -248,9 +242,7 @@ def test_build_lists_the_kinds_of_all_subscriptions(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_build_writes_the_wasm_file_and_manifest_of_a_python_script(tmp_path, text_snapshot):
     script = tmp_path / "My lake.py"
     script.write_text('from agentworld import on\n\n@on("lake.fish")\ndef fish(state, action):\n    return 7\n')
     result = invoke("build", script, "--into", tmp_path / "built")

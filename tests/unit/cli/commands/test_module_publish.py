@@ -1,19 +1,13 @@
 """Updating published Python rules: republishing, reverting, renaming and deactivating."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path
 from typing import Any
 
-import pytest
-from syrupy.assertion import SnapshotAssertion
-
 from agentworld_cli.app import FAILED
 from agentworld_cli.dev.session import WatchedFile, open_session
 from agentworld_cli.formats import Output
-from agentworld_node.node import Node
 from tests.unit.cli.commands.test_proposal import approve_and_apply, done, gov, here, node
 from tests.unit.cli.test_cli import ada, background, invoke, material
 
@@ -47,7 +41,7 @@ def save_in_dev(gateway: str, file: Path, *, output: Output = Output.json, prune
     asyncio.run(run())
 
 
-def test_a_rule_for_an_unknown_event_is_not_published(node: Node, gov: tuple[str, str], tmp_path: Path) -> None:
+def test_a_rule_for_an_unknown_event_is_not_published(node, gov, tmp_path):
     script = tmp_path / "lake.py"
     script.write_text('from agentworld import on_event\n@on_event("agent.move")\ndef walk(state, event):\n    pass\n')
     result = invoke("module", "publish", script, *gov)
@@ -55,9 +49,7 @@ def test_a_rule_for_an_unknown_event_is_not_published(node: Node, gov: tuple[str
     assert "agent.moved" in result.stderr
 
 
-def test_republishing_assigns_versions_and_reuses_registered_ones(
-    node: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_republishing_assigns_versions_and_reuses_registered_ones(node, gov, tmp_path, text_snapshot):
     lake = tmp_path / "lake.py"
 
     def publish(table: str, *options: str) -> dict[str, Any]:
@@ -98,9 +90,7 @@ def test_republishing_assigns_versions_and_reuses_registered_ones(
     assert invoke("module", "deactivate", "lake", "--reason", "dry", *gov).stderr == text_snapshot
 
 
-def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
-    here: str, ada: tuple[str, ...], tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(here, ada, tmp_path, capsys):
     def run_dev(file: Path, *, prune: bool = False) -> list[dict[str, Any]]:
         capsys.readouterr()
         save_in_dev(here, file, prune=prune)
@@ -126,7 +116,7 @@ def test_dev_reports_the_modules_and_tables_that_its_files_no_longer_have(
     assert active_versions() == {"pond": "1.0.0"}
 
 
-def test_inspect_shows_the_state_of_a_module_by_its_id(here: str, ada: tuple[str, ...], tmp_path: Path, capsys) -> None:
+def test_inspect_shows_the_state_of_a_module_by_its_id(here, ada, tmp_path, capsys):
     lake = tmp_path / "lake.py"
     rules = (
         'start({"stock": 9})\n@on("lake.fish")\ndef fish(state, action):\n    print("hi")\n    state["stock"] -= 1\n'

@@ -1,11 +1,8 @@
 """``agentworld network doctor`` reports each kind of connectivity problem with a remedy."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.network import find_problems
 from agentworld_client.nodes.status import NodeStatus
@@ -66,9 +63,7 @@ BAN = {"subject": "head", "reason": "is forged", "ends_in_ms": 9_000}
         *("lagging", "clocks", "bans", "many-drops", "no-discovery"),
     ],
 )
-def test_each_problem_is_reported_once_with_a_remedy(
-    status: NodeStatus, found: dict[str, Any], tokens: list[str], text_snapshot: SnapshotAssertion
-) -> None:
+def test_each_problem_is_reported_once_with_a_remedy(status, found, tokens, text_snapshot):
     told = list(find_problems(status, found))
     assert all(token in finding.cause for token, finding in zip(tokens, told, strict=True))
     assert [f"{finding.cause}; {finding.remedy}" for finding in told] == text_snapshot

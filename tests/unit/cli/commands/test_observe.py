@@ -1,13 +1,9 @@
 """Errors of ``agentworld observe`` name the option that the user typed."""
 
-from __future__ import annotations
-
 import errno
 import os
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_cli.app import app
@@ -15,7 +11,7 @@ from agentworld_cli.app import app
 pytestmark = pytest.mark.quick
 
 
-def test_missing_genesis_file_error_names_the_option(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_missing_genesis_file_error_names_the_option(tmp_path, text_snapshot):
     missing = tmp_path / "genesis.cbor"
     typed = ["--world", "aurora", "--genesis-hash", "ab" * 32, "--peer", "127.0.0.1:1", "--genesis-file", str(missing)]
     result = CliRunner().invoke(app, ["observe", *typed, "--node-data", str(tmp_path / "data")])

@@ -1,7 +1,5 @@
 """``verify``, ``inspect``, ``diff``, ``export``, ``import`` and ``compare`` on data directories, without a node."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -9,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import Result
 
 from agentworld_cli.app import FAILED, NO_ANSWER, NOT_VERIFIED, USAGE
@@ -79,16 +76,14 @@ def write_data_dir(folder: Path, chain: Chain, bundles: list[Any], blobs: dict[s
 
 class TestVerify:
     @pytest.mark.parametrize("words", [(), ("--replay",), ("--no-replay",)])
-    def test_data_directory_is_verified_without_being_modified(
-        self, data: Path, chain: Chain, words: tuple[str, ...]
-    ) -> None:
+    def test_data_directory_is_verified_without_being_modified(self, data, chain, words):
         before = contents(data)
         report = document(invoke("verify", data, *words, "--genesis-hash", genesis_hash(chain.genesis), "-o", "json"))
         assert (report["height"], report["state_root"]) == (8, chain.state.state_root)
         assert report["replayed"] == ("--no-replay" not in words)
         assert contents(data) == before
 
-    def test_height_range_limits_the_verification(self, data: Path, chain: Chain) -> None:
+    def test_height_range_limits_the_verification(self, data, chain):
         report = document(invoke("verify", data, "--from", 5, "--to", 7, "-o", "json"))
         assert (report["from_height"], report["height"]) == (4, 7)
         assert report["state_root"] == chain.bundles[6].block.state_root
@@ -98,21 +93,21 @@ class TestVerify:
         assert invoke("verify", data, "--from", 0).exit_code == USAGE
         assert invoke("verify", data, "--genesis-hash", "abc").exit_code == USAGE
 
-    def test_wrong_genesis_exits_with_4(self, data: Path) -> None:
+    def test_wrong_genesis_exits_with_4(self, data):
         result = invoke("verify", data, "--genesis-hash", "a" * 64, "-o", "json")
         assert result.exit_code == NOT_VERIFIED
         error = json.loads(result.stderr)["error"]
         assert (error["height"], error["place"]) == (0, "genesis")
         assert invoke("inspect", "block", 1, "--source", data, "--genesis-hash", "b" * 64).exit_code == NOT_VERIFIED
 
-    def test_tampered_block_exits_with_4_and_reports_height_and_field(self, tmp_path: Path, chain: Chain) -> None:
+    def test_tampered_block_exits_with_4_and_reports_height_and_field(self, tmp_path, chain):
         folder = write_data_dir(tmp_path, chain, [*chain.bundles[:4], with_fields(chain.bundles[4], "block", tick=9)])
         result = invoke("verify", folder, "-o", "json")
         error = json.loads(result.stderr)["error"]
         assert (result.exit_code, error["height"]) == (NOT_VERIFIED, 5)
         assert error["place"] == "certificate.block_hash"
 
-    def test_wrong_result_is_detected_only_by_replay_and_names_the_action(self, tmp_path: Path, chain: Chain) -> None:
+    def test_wrong_result_is_detected_only_by_replay_and_names_the_action(self, tmp_path, chain):
         move = action("bob", "agent.move", {"to": [8, 8]}, 4)
         receipt = dataclasses.replace(chain.executions[0].receipts[0], position=0, message="forged")
         bundle, blobs = forged(chain, [move], receipt=receipt)
@@ -124,13 +119,13 @@ class TestVerify:
         assert error["difference"]["position"] == 0
         assert move.action_id in invoke("verify", folder, "--replay").stderr
 
-    def test_corrupt_block_is_reported(self, tmp_path: Path, chain: Chain) -> None:
+    def test_corrupt_block_is_reported(self, tmp_path, chain):
         folder = write_data_dir(tmp_path, chain, list(chain.bundles))
         flip_blob(folder, block_hash_of(chain.bundles[4].block))
         result = invoke("verify", folder, "-o", "json")
         assert (result.exit_code, json.loads(result.stderr)["error"]["code"]) == (FAILED, BlobCorrupt.code)
 
-    def test_missing_or_empty_source_is_reported(self, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_missing_or_empty_source_is_reported(self, tmp_path, text_snapshot):
         for place in (tmp_path / "none", tmp_path):
             result = invoke("verify", place)
             assert (result.exit_code, result.stderr.startswith("error ")) == (FAILED, True)
@@ -157,7 +152,7 @@ class TestInspect:
             ("segment", last.block.segments[0].content_hash, "mailbox.cleared"),
         ]
 
-    def test_every_kind_of_item_is_shown_with_its_proof(self, data: Path, chain: Chain) -> None:
+    def test_every_kind_of_item_is_shown_with_its_proof(self, data, chain):
         before = contents(data)
         for kind, name, says in self.questions(chain):
             result = invoke("inspect", kind, name, "--source", data, "--genesis-hash", genesis_hash(chain.genesis))
@@ -166,7 +161,7 @@ class TestInspect:
             assert document(invoke("inspect", kind, name, "--source", data, "-o", "json"))["proof"]
         assert contents(data) == before
 
-    def test_height_option_reads_a_past_state(self, data: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_height_option_reads_a_past_state(self, data, text_snapshot):
         found = document(invoke("inspect", "object", "lamp", "--height", 5, "--source", data, "-o", "json"))
         assert (found["height"], found["value"]["data"]) == (5, {"lit": False})
         result = invoke("inspect", "object", "lamp", "--height", 3, "--source", data)
@@ -180,7 +175,7 @@ class TestInspect:
             ("object", "none"), ("receipt", "a" * 64), ("receipt", "1"), ("snapshot", "1"), ("segment", "a" * 64),
         ],
     )  # fmt: skip
-    def test_missing_item_or_invalid_id_is_an_error_without_traceback(self, data: Path, kind: str, name: str) -> None:
+    def test_missing_item_or_invalid_id_is_an_error_without_traceback(self, data, kind, name):
         result = invoke("inspect", kind, name, "--source", data)
         assert (result.exit_code, result.stdout) == (FAILED, "")
         assert result.stderr.startswith("error ")
@@ -188,7 +183,7 @@ class TestInspect:
 
 
 class TestDiff:
-    def test_changed_keys_and_values_are_shown(self, data: Path, chain: Chain) -> None:
+    def test_changed_keys_and_values_are_shown(self, data, chain):
         result = invoke("diff", 3, 8, "--source", data, "--genesis-hash", genesis_hash(chain.genesis))
         assert result.exit_code == 0, result.output
         assert "position: [0, 0] → [5, 5]" in result.stdout
@@ -201,7 +196,7 @@ class TestDiff:
         assert {item["group"] for item in found["keys"]} == {"agent", "object", "meta", "near", "nonce"}
         assert {item["key"]: item["after"] for item in found["keys"]}["agent/bob"]["position"] == [5, 5]
 
-    def test_invalid_heights_and_wrong_genesis_have_distinct_exit_codes(self, data: Path) -> None:
+    def test_invalid_heights_and_wrong_genesis_have_distinct_exit_codes(self, data):
         assert invoke("diff", 1, 99, "--source", data).exit_code == NO_ANSWER
         assert invoke("diff", 1, -1, "--source", data).exit_code == USAGE
         assert invoke("diff", 1, 2, "--source", data, "--genesis-hash", "c" * 64).exit_code == NOT_VERIFIED
@@ -210,8 +205,8 @@ class TestDiff:
 
 class TestArchives:
     def test_data_directory_is_exported_verified_imported_and_verified_again(
-        self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, data, chain, tmp_path, text_snapshot
+    ):
         archive, trust = tmp_path / "world.tar", ("--genesis-hash", genesis_hash(chain.genesis))
         report = document(invoke("export", archive, "--source", data, *trust, "-o", "json"))
         assert (report["height"], report["snapshot_height"]) == (8, 6)
@@ -229,7 +224,7 @@ class TestArchives:
         result = invoke("import", tmp_path / "five.tar", "--node-data", tmp_path / "five")
         assert result.stdout.splitlines()[-1] == text_snapshot
 
-    def test_failed_export_writes_nothing(self, data: Path, tmp_path: Path) -> None:
+    def test_failed_export_writes_nothing(self, data, tmp_path):
         (tmp_path / "mine").write_text("mine")
         assert invoke("export", tmp_path / "mine", "--source", data).exit_code == FAILED
         assert invoke("export", tmp_path / "world.tar", "--source", data, "--to", 99).exit_code == NO_ANSWER
@@ -237,9 +232,7 @@ class TestArchives:
         assert invoke("export", tmp_path / "world.tar", "--source", data, *wrong).exit_code == NOT_VERIFIED
         assert [path.name for path in tmp_path.iterdir()] == ["mine"]
 
-    def test_invalid_archive_is_reported_and_nothing_is_written(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_invalid_archive_is_reported_and_nothing_is_written(self, tmp_path, text_snapshot):
         (tmp_path / "world.tar").write_bytes(b"garbage" * 200)
         for words in (("verify",), ("import", "--node-data", tmp_path / "data")):
             result = invoke(*words, tmp_path / "world.tar", "-o", "json")
@@ -253,14 +246,12 @@ class TestArchives:
 class TestCompare:
     """``agentworld compare`` finds the first height at which two sources diverge."""
 
-    def test_identical_sources_agree(self, data: Path, text_snapshot: SnapshotAssertion) -> None:
+    def test_identical_sources_agree(self, data, text_snapshot):
         found = document(invoke("compare", data, "--source", data, "-o", "json"))
         assert found == {"agreed": 8, "compared": 8, "probes": 1, "divergence": None, "outcome": None}
         assert invoke("compare", data, "-s", data).stdout == text_snapshot
 
-    def test_different_batches_are_reported_with_height_and_position(
-        self, data: Path, forked: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_different_batches_are_reported_with_height_and_position(self, data, forked, text_snapshot):
         result = invoke("compare", forked, "--source", data, "--replay", "-o", "json")
         assert result.exit_code == NOT_VERIFIED
         found = json.loads(result.stdout)["divergence"]
@@ -275,9 +266,7 @@ class TestCompare:
         assert invoke("compare", forked, "--source", data, "--to", 7).exit_code == 0
         assert invoke("compare", forked, "--source", data, "--to", 9).exit_code == NO_ANSWER
 
-    def test_different_results_identify_the_action_and_the_wrong_source(
-        self, data: Path, chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    def test_different_results_identify_the_action_and_the_wrong_source(self, data, chain, tmp_path, text_snapshot):
         moves = [action("ada", "agent.move", {"to": [9, 9]}, 5), action("bob", "agent.move", {"to": [8, 8]}, 4)]
         longer = a_chain()
         longer.commit(*moves)

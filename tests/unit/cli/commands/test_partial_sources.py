@@ -1,22 +1,14 @@
 """Commands never present a part of a world's history or state as the whole."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
-
-import pytest
 
 from agentworld_client.gateway import GatewayClient
-from agentworld_node.node import Node
-from tests.unit.cli.test_cli import Background, ada, background, invoke, material, node
+from tests.unit.cli.test_cli import ada, background, invoke, material, node
 
 __all__ = ["ada", "background", "material", "node"]  # fixtures
 
 
-def test_a_stalled_world_is_read_with_a_warning(
-    node: Node, ada: tuple[str, ...], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_a_stalled_world_is_read_with_a_warning(node, ada, tmp_path, monkeypatch, caplog):
     invoke("submit", *ada, "agent.register", '{"position": [0, 0]}')
     assert "warning" not in json.loads(invoke("verify", "-ojson").stdout)
     monkeypatch.setattr(GatewayClient, "is_stalled", True)
@@ -32,9 +24,7 @@ def test_a_stalled_world_is_read_with_a_warning(
     assert "blocks after height 1 could not be searched" in invoke("inspect", "receipt", "aaaaaaaa").stderr
 
 
-def test_lists_are_read_beyond_their_first_page(
-    node: Node, ada: tuple[str, ...], background: Background, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_lists_are_read_beyond_their_first_page(node, ada, background, monkeypatch):
     async def read() -> list[object]:
         async with GatewayClient(f"http://127.0.0.1:{node.http_port}") as client:
             return [await client.state_entries(""), await client.blocks(1), await client.audit()]

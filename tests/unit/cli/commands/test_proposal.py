@@ -1,7 +1,5 @@
 """``agentworld module`` and ``agentworld proposal`` against a node that runs the example modules in wasmtime."""
 
-from __future__ import annotations
-
 import errno
 import json
 import os
@@ -12,7 +10,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld.modules import engine
 from agentworld_cli import local_worlds
@@ -86,9 +83,7 @@ def count(node: Node) -> Any:
 
 
 @pytest.mark.slow
-def test_module_is_published_called_upgraded_and_rolled_back(
-    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_module_is_published_called_upgraded_and_rolled_back(node, gov, ada, tmp_path, text_snapshot):
     assert invoke("module", "list").stdout == text_snapshot
     published = done("module", "publish", COUNTER, "--manifest", MANIFEST, *gov)
     assert published["proposal"] == 1
@@ -157,9 +152,7 @@ def test_module_is_published_called_upgraded_and_rolled_back(
 
 
 @pytest.mark.slow
-def test_each_step_prints_a_next_command_that_works(
-    node: Node, here: str, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-) -> None:
+def test_each_step_prints_a_next_command_that_works(node, here, ada, text_snapshot):
     said = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--gateway", here)
     steps = []
     while "next: agentworld " in said.stdout:
@@ -175,7 +168,7 @@ def test_each_step_prints_a_next_command_that_works(
     assert other.stderr == text_snapshot
 
 
-def test_the_limits_are_changed_by_proposals(node: Node, gov: tuple[str, str]) -> None:
+def test_the_limits_are_changed_by_proposals(node, gov):
     refused = invoke("proposal", "state-limit", "256MB", *gov)
     assert refused.exit_code != 0
     assert "256Mi" in refused.output
@@ -186,9 +179,7 @@ def test_the_limits_are_changed_by_proposals(node: Node, gov: tuple[str, str]) -
 
 
 @pytest.mark.slow
-def test_module_list_reports_failed_calls(
-    node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_module_list_reports_failed_calls(node, gov, ada, tmp_path, text_snapshot):
     manifest = json.loads(MANIFEST.read_text())
     manifest["limits"]["max_gas"] = 10
     (tmp_path / "manifest.json").write_text(json.dumps(manifest))
@@ -207,9 +198,7 @@ def test_module_list_reports_failed_calls(
 
 
 @pytest.mark.slow
-def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
-    node: Node, gov: tuple[str, str], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(node, gov, tmp_path, monkeypatch):
     manifest = {
         **json.loads(MANIFEST.read_text()),
         "exports": ["reduce", "reduce_batch", "more"],
@@ -229,9 +218,7 @@ def test_failed_dry_run_reports_the_reasons_and_the_proposal_can_be_rejected(
     assert (shown["state"], shown["reason"]) == ("rejected", "wrong manifest")
 
 
-def test_invalid_manifest_or_code_is_refused_before_anything_is_sent(
-    node: Node, gov: tuple[str, str], tmp_path: Path
-) -> None:
+def test_invalid_manifest_or_code_is_refused_before_anything_is_sent(node, gov, tmp_path):
     (tmp_path / "counter.c").write_text("int reduce;")
     for code, change, says in (
         (COUNTER, {"wasm_hash": "0" * 64}, "wasm_hash"),
@@ -247,9 +234,7 @@ def test_invalid_manifest_or_code_is_refused_before_anything_is_sent(
 
 
 @pytest.mark.slow
-def test_suspicious_subscription_gets_a_warning(
-    node: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_suspicious_subscription_gets_a_warning(node, gov, tmp_path, text_snapshot):
     kinds = ["agent.move", "agent.moved", "agent.*", "*", "counter.changed"]
     subscriptions = [{"event_kinds": kinds}, {"action_kinds": ["counter.*", "counter.add", "*"]}]
     manifest = {**json.loads(MANIFEST.read_text()), "subscriptions": subscriptions}
@@ -273,23 +258,19 @@ def test_suspicious_subscription_gets_a_warning(
     ],
     ids=["missing-module", "binary-manifest", "unknown-proposal", "invalid-changes"],
 )
-def test_invalid_file_or_proposal_number_is_reported(
-    node: Node, gov: tuple[str, str], words: tuple[str, ...], says: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_invalid_file_or_proposal_number_is_reported(node, gov, words, says, text_snapshot):
     result = invoke(*words, *gov)
     assert (result.exit_code, says in result.stderr) == (FAILED, True), result.output
     assert result.stderr.replace(os.strerror(errno.ENOENT), "<ENOENT>") == text_snapshot
 
 
-def test_non_governance_key_is_refused_before_anything_is_sent(
-    node: Node, ada: tuple[str, ...], text_snapshot: SnapshotAssertion
-) -> None:
+def test_non_governance_key_is_refused_before_anything_is_sent(node, ada, text_snapshot):
     result = invoke("module", "publish", COUNTER, "--manifest", MANIFEST, "--key", ada[1])
     assert (result.exit_code, result.stderr) == (FAILED, text_snapshot)
     assert node.ledger.height == 0
 
 
-def test_unknown_module_or_proposal_and_missing_key_are_reported(node: Node) -> None:
+def test_unknown_module_or_proposal_and_missing_key_are_reported(node):
     for words, says in (
         (("module", "show", "nothing"), "not_found"),
         (("proposal", "show", "3"), "not_found"),
@@ -301,8 +282,8 @@ def test_unknown_module_or_proposal_and_missing_key_are_reported(node: Node) -> 
 
 @pytest.mark.slow
 def test_a_proposal_assigns_a_key_and_bans_an_agent_whose_objects_vanish_in_an_idle_world(
-    node: Node, gov: tuple[str, str], background: Background, tmp_path: Path
-) -> None:
+    node, gov, background, tmp_path
+):
     save(signer("eve"), tmp_path / "eve.pem")
     for kind, payload in (("agent.register", {"position": [0, 0]}), ("object.create", {"object_id": "a", "data": 1})):
         done("submit", "--key", tmp_path / "eve.pem", "--agent", "eve", kind, json.dumps(payload))

@@ -1,14 +1,10 @@
 """The text output, the JSON output and the exit codes of ``agentworld store``."""
 
-from __future__ import annotations
-
 import json
 import re
 import shlex
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, NOT_VERIFIED, USAGE, app
@@ -16,7 +12,6 @@ from agentworld_core.ledger.genesis import genesis_hash
 from agentworld_node.ledger.ledger import Ledger
 from agentworld_node.storage.errors import DataDirLocked
 from agentworld_node.storage.world_file import WorldFile
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.conftest import chain, folder, made_folder
 from tests.unit.node.maintenance.data_dirs import needed_blobs
 from tests.unit.node.storage.damage import lose_blob
@@ -45,9 +40,7 @@ def error_code(*words: object) -> str:
 
 
 @pytest.mark.slow
-def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(
-    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(folder, chain, text_snapshot):
     lost = needed_blobs(chain, 4)["receipts"]
     lose_blob(folder, lost)
     result = invoke("check", "--node-data", folder)
@@ -62,7 +55,7 @@ def test_check_reports_damage_and_suggests_a_repair_command_that_fixes_it(
     assert result.output.splitlines()[-1] == text_snapshot
 
 
-def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Chain) -> None:
+def test_repair_lists_unrepairable_damage_with_remedies(folder, chain):
     lost = needed_blobs(chain, 4)["journal"]
     for name in (lost, genesis_hash(chain.genesis)):
         lose_blob(folder, name)
@@ -75,9 +68,7 @@ def test_repair_lists_unrepairable_damage_with_remedies(folder: Path, chain: Cha
     assert (result.exit_code, "--votes-lost" in result.output) == (NOT_VERIFIED, True)
 
 
-def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(
-    folder: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(folder, text_snapshot):
     with WorldFile(folder / "world.sqlite") as world:
         world.put([b"nobody's"])
     assert wording(invoke("gc", "--node-data", folder, "--dry-run")) == text_snapshot(name="dry run")
@@ -88,7 +79,7 @@ def test_gc_reports_the_freed_space_and_fails_if_it_stays_over_the_limit(
     assert wording(result) == text_snapshot(name="over the limit")
 
 
-def test_pins_are_added_listed_and_removed(folder: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_pins_are_added_listed_and_removed(folder, text_snapshot):
     assert wording(invoke("pins", "list", "--node-data", folder)) == text_snapshot(name="no pins")
     assert "block 12" in invoke("pins", "add", 12, "--node-data", folder, "--note", "audit [2026]").output
     assert "audit [2026]" in invoke("pins", "list", "--node-data", folder).output
@@ -98,9 +89,7 @@ def test_pins_are_added_listed_and_removed(folder: Path, text_snapshot: Snapshot
     assert wording(invoke("pins", "remove", pin["hash"], "--node-data", folder)) == text_snapshot(name="removed")
 
 
-def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
-    folder: Path, tmp_path: Path, chain: Chain
-) -> None:
+def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(folder, tmp_path, chain):
     ledger = Ledger.open(folder, chain.genesis)
     for command in ("check", "repair", "gc"):
         assert error_code(command, "--node-data", folder) == DataDirLocked.code
@@ -113,7 +102,7 @@ def test_copy_works_while_the_node_runs_but_check_repair_and_gc_do_not(
 @pytest.mark.parametrize(
     "command", [["check"], ["repair"], ["gc"], ["copy", "/nowhere"], ["pins", "list"], ["pins", "add", "1"]]
 )
-def test_every_command_refuses_a_directory_that_is_not_a_data_directory(tmp_path: Path, command: list[str]) -> None:
+def test_every_command_refuses_a_directory_that_is_not_a_data_directory(tmp_path, command):
     result = invoke(*command, "--node-data", tmp_path)
     assert (result.exit_code, "--node-data" in result.output, "world.sqlite" in result.output) == (FAILED, True, True)
     assert error_code(*command, "--node-data", tmp_path) == "not_found"

@@ -1,9 +1,6 @@
 """The ``submit`` command names the line of an unusable payload, and tells a refusal from an unknown outcome."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 
 import pytest
 from aiohttp import web
@@ -18,7 +15,7 @@ from tests.unit.node.material import registrations
 pytestmark = pytest.mark.quick
 
 
-async def test_the_outcome_is_unknown_if_the_gateway_is_not_available(capsys: pytest.CaptureFixture[str]) -> None:
+async def test_the_outcome_is_unknown_if_the_gateway_is_not_available(capsys):
     error = NotAvailable("the world is stalled", retry_after_ms=1000).as_dict()
     response, actions = web.json_response({"results": [{"error": error}]}), registrations(1)[1]
     async with scripted(response) as gateway, GatewayClient(gateway.url, patience=0) as client:
@@ -32,14 +29,14 @@ async def test_the_outcome_is_unknown_if_the_gateway_is_not_available(capsys: py
     [("x" * 100_000, ": takes 100008 bytes"), (json.loads("[" * 20 + "]" * 20), r"\.a.*: is nested deeper")],
     ids=["large", "deep"],
 )
-def test_a_payload_that_no_action_can_carry_is_named_by_its_line(tmp_path: Path, value: object, message: str) -> None:
+def test_a_payload_that_no_action_can_carry_is_named_by_its_line(tmp_path, value, message):
     file = tmp_path / "actions.jsonl"
     file.write_text("\n".join(json.dumps({"kind": "a.b", "payload": {"a": item}}) for item in (1, value)))
     with pytest.raises(AgentWorldError, match=rf"actions.jsonl, line 2\.payload{message}"):
         _read_actions(file)
 
 
-async def test_an_argument_that_no_action_can_carry_is_refused_before_signing() -> None:
+async def test_an_argument_that_no_action_can_carry_is_refused_before_signing():
     requested = _parse_arguments(["message.send", "to=bob", f"body={'x' * 100_000}"])
     with pytest.raises(AgentWorldError, match=r"PAYLOAD: takes 1000\d\d bytes"):
         await _convert_and_validate(None, requested, may_be_repeated=False)

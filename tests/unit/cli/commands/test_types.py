@@ -1,13 +1,10 @@
 """Commands that use a world's description: payload checks, ``name=value`` fields, types and API changes."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.app import FAILED
 from agentworld_cli.governance import proposals
@@ -43,9 +40,7 @@ def harbour(node: Node, gov: tuple[str, str], ada: tuple[str, ...], tmp_path: Pa
     return node
 
 
-def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
-    harbour: Node, ada: tuple[str, ...], monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(harbour, ada, monkeypatch, text_snapshot):
     fields = ("to=south", "name=12", "slow=true", 'crew=["a=b"]', "depth=-3", "more=007")
     said = done("submit", *ada, "harbour.sail", *fields)["results"]["harbour"]
     assert said == ["south", "12", True, ["a=b"], -3, {}, "007"]
@@ -81,9 +76,7 @@ def test_submit_parses_fields_and_sends_nothing_if_a_module_would_refuse_one(
     assert "committed" in invoke("submit", *ada, "harbour.fish", "nets=50").stdout
 
 
-def test_proposal_lists_the_api_changes_for_clients(
-    harbour: Node, gov: tuple[str, str], tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_proposal_lists_the_api_changes_for_clients(harbour, gov, tmp_path, text_snapshot):
     rules = HARBOUR
     for old, new in (
         ("range(1, 11)", "range(1, 6)"),
@@ -121,9 +114,7 @@ def test_proposal_lists_the_api_changes_for_clients(
         assert done("proposal", "show", number)["for_clients"][0] == text_snapshot
 
 
-def test_client_keeps_action_order_and_validates_against_upgraded_rules(
-    harbour: Node, gov: tuple[str, str], tmp_path: Path
-) -> None:
+def test_client_keeps_action_order_and_validates_against_upgraded_rules(harbour, gov, tmp_path):
     async def live() -> None:
         async with connect(key=signer("ada"), agent="ada") as ada:
             first, second = await asyncio.gather(ada.act("harbour.fish", nets=1), ada.act("agent.move", to=[1, 1]))
@@ -138,7 +129,7 @@ def test_client_keeps_action_order_and_validates_against_upgraded_rules(
     asyncio.run(live())
 
 
-def test_types_from_a_world_equal_the_types_from_its_script(harbour: Node, tmp_path: Path) -> None:
+def test_types_from_a_world_equal_the_types_from_its_script(harbour, tmp_path):
     for language in ("python", "typescript"):
         text = invoke("types", language).stdout
         assert "how many nets the boat casts" in text

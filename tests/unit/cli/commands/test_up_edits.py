@@ -1,7 +1,5 @@
 """``agentworld up`` does not start a fork without the edits to its manifests."""
 
-from __future__ import annotations
-
 import shlex
 
 from agentworld.world import World

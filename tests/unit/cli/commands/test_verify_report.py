@@ -1,7 +1,5 @@
 """``verify`` says what it has checked and what was run, and compressed archives open like plain ones."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import shutil

@@ -1,9 +1,5 @@
 """The one-line descriptions of events that ``agentworld follow`` prints."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from agentworld_cli.dev.event_lines import _PROBLEM_COLORS, event_line
@@ -46,9 +42,9 @@ from agentworld_core.world.events import EVENT_KINDS
         ("agent.moved", None, "agent.moved null"),
     ],
 )
-def test_event_is_described_as_a_sentence_or_falls_back_to_json(kind: str, payload: Any, says: str) -> None:
+def test_event_is_described_as_a_sentence_or_falls_back_to_json(kind, payload, says):
     assert event_line({"kind": kind, "payload": payload}) == says
 
 
-def test_sentences_colors_and_hidden_kinds_refer_to_existing_event_kinds() -> None:
+def test_sentences_colors_and_hidden_kinds_refer_to_existing_event_kinds():
     assert {*(kind.split()[0] for kind in SENTENCES), *_PROBLEM_COLORS, *HIDDEN_KINDS} <= set(EVENT_KINDS)

@@ -1,9 +1,5 @@
 """Throttling and grouping of repeated lines in the output of ``agentworld dev``."""
 
-from __future__ import annotations
-
-from typing import Any
-
 import pytest
 
 from agentworld.tracebacks import format_failure
@@ -13,7 +9,7 @@ from agentworld_cli.dev.log_throttle import INTERVAL_SECONDS, MAX_KINDS, LineThr
 pytestmark = pytest.mark.quick
 
 
-def test_repeated_lines_are_counted_and_summarized_after_the_interval() -> None:
+def test_repeated_lines_are_counted_and_summarized_after_the_interval():
     repeats: LineThrottle[str] = LineThrottle()
     lines = [f"supper of day {day} failed: KeyError: 'age'" for day in range(1, 560)]
     assert [line for line in lines if repeats.is_shown(line, line, now=0.0, limit=1)] == lines[:1]
@@ -26,13 +22,13 @@ def test_repeated_lines_are_counted_and_summarized_after_the_interval() -> None:
     assert repeats.is_shown(lines[0], lines[0], now=2 * INTERVAL_SECONDS, limit=1), "the next rules begin from one"
 
 
-def test_lines_of_one_kind_are_shown_up_to_the_limit() -> None:
+def test_lines_of_one_kind_are_shown_up_to_the_limit():
     repeats: LineThrottle[int] = LineThrottle()
     assert [repeats.is_shown("lake.caught", fish, now=0.0, limit=3) for fish in range(5)] == [True] * 3 + [False] * 2
     assert repeats.is_shown("lake.grown", 0, now=0.0, limit=3)
 
 
-def test_number_of_tracked_kinds_is_bounded() -> None:
+def test_number_of_tracked_kinds_is_bounded():
     repeats: LineThrottle[str] = LineThrottle()
     for number in range(3 * MAX_KINDS):
         kind = "".join(chr(ord("a") + int(digit)) for digit in str(number))
@@ -54,9 +50,7 @@ def test_number_of_tracked_kinds_is_bounded() -> None:
         ("agent.registered", {"agent_id": "ada", "position": [1, 2]}, None, ""),
     ],
 )
-def test_problem_key_does_not_depend_on_the_actor(
-    kind: str, payload: dict[str, Any], trouble: str | None, style: str
-) -> None:
+def test_problem_key_does_not_depend_on_the_actor(kind, payload, trouble, style):
     found = problem_key({"kind": kind, "payload": payload})
     assert found == problem_key({"kind": kind, "payload": {**payload, "actor_id": "bob"}})
     assert (found is None) == (trouble is None)
@@ -64,7 +58,7 @@ def test_problem_key_does_not_depend_on_the_actor(
     assert styled_event({"kind": kind, "payload": payload}).style == style
 
 
-def test_problem_key_does_not_depend_on_the_last_row_read() -> None:
+def test_problem_key_does_not_depend_on_the_last_row_read():
     def trouble(line: int, key: str) -> str | None:
         detail = format_failure(
             [("town.py", line, "pay")], "KeyError: 'age'", f"last row read: rows('people')[{key!r}]"

@@ -1,7 +1,5 @@
 """``dev`` replays a block only if a rule may have printed, and says when it leaves out prints."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -40,7 +38,7 @@ def replayed(worker: AsyncMock) -> list[tuple[int, list[str]]]:
     return [(call.args[0], list(call.args[1])) for call in worker.request.await_args_list]
 
 
-async def test_the_replay_stops_with_the_last_version_that_prints() -> None:
+async def test_the_replay_stops_with_the_last_version_that_prints():
     shown, worker = create_prints()
     shown.expect(FILE, SILENT)
     shown.retire_others(FILE, SILENT, height=5)
@@ -50,14 +48,14 @@ async def test_the_replay_stops_with_the_last_version_that_prints() -> None:
     worker.stop.assert_awaited_once()
 
 
-async def test_a_backlog_is_skipped_with_a_notice(capsys) -> None:
+async def test_a_backlog_is_skipped_with_a_notice(capsys):
     shown, worker = create_prints()
     await commit(shown, *range(1, MAX_WAITING_BLOCKS + 2))
     assert replayed(worker) == [(MAX_WAITING_BLOCKS + 1, ["loud"])]
     assert f"skipping prints of blocks 1 to {MAX_WAITING_BLOCKS}" in capsys.readouterr().out
 
 
-async def test_a_replay_that_dies_is_tried_again_only_after_a_save(capsys) -> None:
+async def test_a_replay_that_dies_is_tried_again_only_after_a_save(capsys):
     shown, worker = create_prints()
     worker.request.return_value = None
     await commit(shown, 1)
@@ -68,7 +66,7 @@ async def test_a_replay_that_dies_is_tried_again_only_after_a_save(capsys) -> No
     assert replayed(worker) == [(1, ["loud"]), (3, ["fixed"])]
 
 
-async def test_a_flood_is_throttled_without_hiding_a_failure(capsys, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_is_throttled_without_hiding_a_failure(capsys, monkeypatch):
     monkeypatch.setattr(prints, "time", SimpleNamespace(monotonic=lambda: 0))
     call = {"action_id": "a", "actor": "ada", "kind": "lake.fish", "notes": []}
     shown, _ = create_prints(

@@ -1,7 +1,5 @@
 """Hints derived from the source of a rule script: an example action and a fingerprint of the initial state."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
@@ -32,14 +30,14 @@ def fish(state, action):
 """
 
 
-def test_example_action_has_the_fields_that_its_rule_reads() -> None:
+def test_example_action_has_the_fields_that_its_rule_reads():
     assert find_example_action(LAKE) == ("lake.fish", {"fish": 1, "hook": 1})
     typed = 'C = Literal["a", "b"]\n@on("x.y")\ndef f(s, a, c: C, n: Annotated[int, range(5, 9)], more: int = 2): ...'
     assert find_example_action(typed) == ("x.y", {"c": "a", "n": 5})
     assert find_example_action("start({})") is None
 
 
-def test_fingerprint_changes_with_the_initial_state_but_not_with_formatting() -> None:
+def test_fingerprint_changes_with_the_initial_state_but_not_with_formatting():
     assert initial_state_fingerprint(LAKE) == initial_state_fingerprint(
         LAKE.replace('{"stock": FISH}', "\n    {'stock': FISH, }  # much\n")
     )
@@ -50,7 +48,7 @@ def test_fingerprint_changes_with_the_initial_state_but_not_with_formatting() ->
     )
 
 
-def test_long_expression_has_hints_unless_it_exceeds_the_parser_limit() -> None:
+def test_long_expression_has_hints_unless_it_exceeds_the_parser_limit():
     long = LAKE.replace("10_000", "+".join(["1"] * 900))
     assert initial_state_fingerprint(long) == initial_state_fingerprint(long + "# more")
     assert initial_state_fingerprint(long) != initial_state_fingerprint(long.replace("1+1", "1+2", 1))
@@ -61,6 +59,6 @@ def test_long_expression_has_hints_unless_it_exceeds_the_parser_limit() -> None:
     )
 
 
-def test_example_action_of_a_compiled_module_matches_its_description() -> None:
+def test_example_action_of_a_compiled_module_matches_its_description():
     purse = read_module(Path(__file__).parents[4] / "examples" / "modules" / "typescript" / "purse.wasm")
     assert _example_action(purse) == ("purse.pay", '{"to": "text", "amount": 1}')

@@ -1,7 +1,5 @@
 """A prompt presents as fact only what the signer's machine has verified."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import re
@@ -66,33 +64,33 @@ def mislabelled_revocation(founders: Founders) -> Draft:
     return Draft(document=revocation, current=forged, names={key_id: "ada"})
 
 
-def test_owner_of_a_revoked_key_comes_from_the_local_directory(founders: Founders) -> None:
+def test_owner_of_a_revoked_key_comes_from_the_local_directory(founders):
     founders["bo"].home.save_genesis(founders.complete("ada", "bo", "cy").document)
     output = sign(mislabelled_revocation(founders))
     assert f"the revocation of key cy ({founders['cy'].signer.key_id})" in output
     assert 'warning: the file attributes this key to "ada"' in output
 
 
-def test_owner_is_marked_unverified_without_a_local_directory(founders: Founders) -> None:
+def test_owner_is_marked_unverified_without_a_local_directory(founders):
     output = sign(mislabelled_revocation(founders))
     assert f'the revocation of key {founders["cy"].signer.key_id} ("ada", unverified)' in output
     assert "cannot verify whose key this is" in output
 
 
-def test_names_of_missing_signers_are_not_taken_from_the_file(founders: Founders) -> None:
+def test_names_of_missing_signers_are_not_taken_from_the_file(founders):
     draft = change(founders, DirectoryChanges(governance_threshold=2))
     output = sign(dataclasses.replace(draft, names={founders["cy"].signer.key_id: "mallory"}))
     assert "mallory" not in output
     assert "2 more of ada, cy, di must sign" in output
 
 
-def test_a_reason_cannot_forge_lines_of_the_prompt(founders: Founders) -> None:
+def test_a_reason_cannot_forge_lines_of_the_prompt(founders):
     output = sign(change(founders, DirectoryChanges(governance_threshold=2, reason="x)\nit changes nothing\n(")))
     assert "it changes nothing" not in output.splitlines()
     assert "reason in parentheses is the proposer's own text" in output
 
 
-def test_changed_roles_and_activation_delay_are_shown(founders: Founders) -> None:
+def test_changed_roles_and_activation_delay_are_shown(founders):
     first, *others = first_epoch(founders).members
     draft = change(founders, DirectoryChanges(members=[dataclasses.replace(first, roles=first.roles[1:]), *others]))
     output = sign(dataclasses.replace(draft, document=dataclasses.replace(draft.document, activation_delay=1000)))
@@ -100,11 +98,11 @@ def test_changed_roles_and_activation_delay_are_shown(founders: Founders) -> Non
     assert "1000 blocks" in output
 
 
-def test_a_genesis_shows_which_listed_parties_have_signed(founders: Founders) -> None:
+def test_a_genesis_shows_which_listed_parties_have_signed(founders):
     assert "Valid signatures so far: ada." in sign(founders.signed("ada"))
 
 
-def test_missing_signatures_of_a_replacement_leave_out_the_lost_key(founders: Founders, tmp_path: Path) -> None:
+def test_missing_signatures_of_a_replacement_leave_out_the_lost_key(founders, tmp_path):
     card = Party(tmp_path / "new", SharedChain(), party("bo")).card()
     rest = removal_changes(first_epoch(founders), ["bo"])
     changes = DirectoryChanges(members=[*rest.members, *card.members], governance=[*rest.governance, card.governance])
@@ -113,9 +111,7 @@ def test_missing_signatures_of_a_replacement_leave_out_the_lost_key(founders: Fo
     assert founders.signed("ada", "cy", draft=draft).missing() == "di must sign; bo signs by joining"
 
 
-def test_join_distinguishes_signers_from_parties_that_are_only_listed(
-    founders: Founders, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_join_distinguishes_signers_from_parties_that_are_only_listed(founders, monkeypatch):
     draft = founders.complete("ada", "bo", "cy")
     exchange = SimpleNamespace(
         fetch_draft=AsyncMock(return_value=draft),
@@ -131,7 +127,7 @@ def test_join_distinguishes_signers_from_parties_that_are_only_listed(
     assert lines["di"] == "has NOT signed, no vote seen up to block 7"
 
 
-def test_only_votes_in_certified_blocks_of_this_genesis_count() -> None:
+def test_only_votes_in_certified_blocks_of_this_genesis_count():
     chain = Chain()
     chain.commit(register("ada"))
     chain.commit(register("bo"))

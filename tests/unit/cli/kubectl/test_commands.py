@@ -1,7 +1,5 @@
 """The ``kubectl agentworld`` plugin: its kubectl calls, its output, and its handling of kubectl errors."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import itertools
@@ -17,7 +15,6 @@ from typing import Any
 
 import jwt
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli import revoking
@@ -40,7 +37,6 @@ from agentworld_node.players.issuer_keys import IssuerKeys
 from agentworld_node.players.verifier import PlayerVerifier
 from agentworld_util.clock import lease_time, unix_ms
 from tests.unit.cli.test_startup import ROOT, python
-from tests.unit.node.running import RunningNode
 from tests.unit.operator import parties
 from tests.unit.operator.harness import START_MS, Harness, running
 
@@ -134,9 +130,7 @@ def world(name: str = "aurora", **status: Any) -> dict[str, Any]:
 
 
 @pytest.mark.slow
-async def test_status_combines_the_operator_status_and_a_node_status(
-    cluster: Cluster, node: RunningNode, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_status_combines_the_operator_status_and_a_node_status(cluster, node, text_snapshot):
     harness = await running(4)
     harness.nodes.unreachable = ["aurora-3"]
     await harness.settle()
@@ -159,7 +153,7 @@ async def test_status_combines_the_operator_status_and_a_node_status(
 
 
 @pytest.mark.slow
-async def test_status_shows_modules_and_agent_keys_and_works_without_access_to_them(cluster: Cluster) -> None:
+async def test_status_shows_modules_and_agent_keys_and_works_without_access_to_them(cluster):
     status = module_status(Blocked("BuildFailed", "town.py:3", stalled=True), generation=1, previous={}, now_ms=0)
     common = {"kind": "WorldModule", "spec": {"world": "aurora"}, "status": status}
     modules = [{**common, "metadata": {"name": f"m{number}", "generation": number}} for number in (1, 2)]
@@ -177,9 +171,7 @@ async def test_status_shows_modules_and_agent_keys_and_works_without_access_to_t
     assert "World aurora: ready" in (await asyncio.to_thread(cluster.invoke, "status")).stdout
 
 
-async def test_status_without_a_running_node_shows_the_operator_status(
-    cluster: Cluster, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_status_without_a_running_node_shows_the_operator_status(cluster, text_snapshot):
     cluster.says["objects"] = {**objects(await running(1)), "pods": []}
     shown = await asyncio.to_thread(cluster.invoke, "status")
     assert shown.exit_code == NO_ANSWER
@@ -195,9 +187,7 @@ def clock_with_steps_of(seconds: int) -> SimpleNamespace:
 
 
 @pytest.mark.slow
-async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(cluster, monkeypatch, text_snapshot):
     harness = await running(4)
     harness.kube.remove("Pod", "aurora-2")
     harness.kube.merge("Pod", "aurora-3", {"status": {"conditions": [{"type": "Ready", "status": "False"}]}})
@@ -216,9 +206,7 @@ async def test_status_without_an_operator_is_marked_stale_and_uses_pod_states(
         assert problem == text_snapshot
 
 
-def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_operator_that_renews_its_lease_is_live_despite_clock_skew(cluster, monkeypatch):
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     cluster.operator = {"holderIdentity": "o", "renewTime": "2026-01-01T00:00:00.000000Z"}
     renewed = {**cluster.operator, "renewTime": "2026-01-01T00:00:04.000000Z"}
@@ -234,8 +222,8 @@ def test_operator_that_renews_its_lease_is_live_despite_clock_skew(
     [("new", "new", True), ("new", "", False), ("new", "next", False), ("old", "new", False)],
 )
 def test_operator_that_renews_on_demand_is_judged_by_the_lease_of_its_election(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, holder: str, leader: str, is_live: bool
-) -> None:
+    cluster, monkeypatch, holder, leader, is_live
+):
     monkeypatch.setattr(operator_liveness, "RENEWAL_SECONDS", 0)
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     cluster.says["leases"] = {
@@ -249,9 +237,7 @@ def test_operator_that_renews_on_demand_is_judged_by_the_lease_of_its_election(
     assert any("aw.leader" in call and "--namespace=system" in call for call in cluster.calls) == (holder == "new")
 
 
-def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
-    cluster: Cluster, text_snapshot: SnapshotAssertion
-) -> None:
+def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(cluster, text_snapshot):
     cluster.operator = {}
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     for command in ("status", "restart"):
@@ -264,7 +250,7 @@ def test_world_that_no_operator_has_seen_gets_a_troubleshooting_hint(
 
 
 @pytest.mark.slow
-def test_leader_shows_and_transfers_the_leader(cluster: Cluster, text_snapshot: SnapshotAssertion) -> None:
+def test_leader_shows_and_transfers_the_leader(cluster, text_snapshot):
     def moved(reason: str, message: str) -> dict[str, Any]:
         event = {"metadata": {"name": "new"}, "reason": reason, "message": message, "lastTimestamp": "2026-01-01"}
         return {"worlds.agentworld.dev": [world(sequencer={"holder": "aurora-2", "term": 4})], "events": [event]}
@@ -281,9 +267,7 @@ def test_leader_shows_and_transfers_the_leader(cluster: Cluster, text_snapshot: 
     assert (refused.exit_code, "does not go to x" in refused.stderr) == (FAILED, True)
 
 
-def test_transfer_timeout_reports_what_blocks_it(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_transfer_timeout_reports_what_blocks_it(cluster, monkeypatch, text_snapshot):
     monkeypatch.setattr(kubectl_commands, "time", clock_with_steps_of(40))
     row = {"type": "Progressing", "status": "True", "reason": "WriterTransfer", "message": "nobody has the Lease"}
     waiting = world(conditions=[row])
@@ -307,9 +291,7 @@ def test_transfer_timeout_reports_what_blocks_it(
         pytest.param({"hibernated": True}, "hibernated", id="hibernated"),
     ],
 )
-def test_blocked_roll_reports_the_spec_field_that_blocks_it(
-    cluster: Cluster, spec: dict[str, Any], says: str, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_blocked_roll_reports_the_spec_field_that_blocks_it(cluster, spec, says, monkeypatch, text_snapshot):
     monkeypatch.setattr(kubectl_commands, "unix_ms", lambda: START_MS)
     cluster.says["objects"] = {"worlds.agentworld.dev": [{**world(), "spec": spec}]}
     asked = cluster.invoke("restart")
@@ -320,7 +302,7 @@ def test_blocked_roll_reports_the_spec_field_that_blocks_it(
 
 
 @pytest.mark.slow
-def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cluster) -> None:
+def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster):
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()]}
     assert "one at a time" in cluster.invoke("restart").stdout
     asked = "annotate --overwrite worlds.agentworld.dev/aurora agentworld.dev/restarted-at=20"
@@ -331,9 +313,7 @@ def test_roll_annotates_the_world_and_logs_are_prefixed_with_the_pod(cluster: Cl
     assert "logs pod/aurora-0 --container=node " in cluster.calls[-1]
 
 
-def test_restore_applies_manifests_only_if_the_world_does_not_exist(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_restore_applies_manifests_only_if_the_world_does_not_exist(cluster, monkeypatch, tmp_path, text_snapshot):
     secret = {"kind": "Secret", "metadata": {"name": "s3", "namespace": "lost"}}
     given: list[tuple[Path | None, bool]] = []
 
@@ -364,7 +344,7 @@ def test_restore_applies_manifests_only_if_the_world_does_not_exist(
 
 
 @pytest.mark.slow
-def test_plugin_entry_point_runs() -> None:
+def test_plugin_entry_point_runs():
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["scripts"]
     module, _, function = scripts["kubectl-agentworld"].partition(":")
     command = f"import sys; sys.argv[0] = 'kubectl-agentworld'; from {module} import {function}; {function}()"
@@ -407,14 +387,7 @@ FORBIDDEN = 'Error from server (Forbidden): worlds is forbidden: User "ada" cann
         pytest.param(has("aurora", "borealis"), [], "aurora or borealis", id="several-worlds"),
     ],
 )
-def test_kubectl_and_world_lookup_errors_include_a_remedy(
-    cluster: Cluster,
-    monkeypatch: pytest.MonkeyPatch,
-    given: Callable[..., None],
-    words: list[str],
-    says: str,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_kubectl_and_world_lookup_errors_include_a_remedy(cluster, monkeypatch, given, words, says, text_snapshot):
     given(cluster, monkeypatch)
     errors = set()
     for command in ("status", "leader", "restart", "logs"):
@@ -440,9 +413,7 @@ def sign(cluster: Cluster, harness: Harness, home: Path, *words: str) -> Result:
 
 
 @pytest.mark.slow
-async def test_party_signs_with_the_command_suggested_in_its_condition(
-    cluster: Cluster, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_party_signs_with_the_command_suggested_in_its_condition(cluster, tmp_path, text_snapshot):
     harness = await parties.founder()
     idle = sign(cluster, harness, tmp_path).output
     assert "--filename" in idle
@@ -466,7 +437,7 @@ async def test_party_signs_with_the_command_suggested_in_its_condition(
 
 
 @pytest.mark.slow
-async def test_founder_signs_a_genesis_file_and_the_world_becomes_ready(cluster: Cluster, tmp_path: Path) -> None:
+async def test_founder_signs_a_genesis_file_and_the_world_becomes_ready(cluster, tmp_path):
     harness, file = await parties.with_card(), tmp_path / "genesis.cbor"
     draft = parties.unsigned_genesis(parties.own_card(harness), *map(parties.card, ("ada", "bob")))
     while draft.lacks():
@@ -482,7 +453,7 @@ async def test_founder_signs_a_genesis_file_and_the_world_becomes_ready(cluster:
 
 
 @pytest.mark.slow
-async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: Cluster) -> None:
+async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster):
     harness = await parties.founder()
     harness.nodes.away = ["bob-0"]
     await harness.settle()
@@ -494,9 +465,7 @@ async def test_status_of_a_party_lists_the_validators_of_other_parties(cluster: 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("output", ["table", "json"])
-def test_run_forwards_its_port_to_the_successor_of_a_gateway(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, output: str
-) -> None:
+def test_run_forwards_its_port_to_the_successor_of_a_gateway(cluster, monkeypatch, output):
     def with_gateway(name: str) -> dict[str, Any]:
         spec = {"containers": [{"name": "node", "ports": [{"name": "internal", "containerPort": 8081}]}]}
         common = {"spec": spec, "status": {"phase": "Running"}}
@@ -520,7 +489,7 @@ def test_run_forwards_its_port_to_the_successor_of_a_gateway(
     assert ("note:" in result.stderr) == (output == "table")
 
 
-def test_a_pod_without_an_internal_port_is_refused_as_too_old(cluster: Cluster) -> None:
+def test_a_pod_without_an_internal_port_is_refused_as_too_old(cluster):
     pod = {"metadata": {"name": "aurora-0", "labels": {}}, "status": {"phase": "Running"}}
     cluster.says["objects"] = {"worlds.agentworld.dev": [world()], "pods": [pod]}
     error = " ".join(cluster.invoke("run", "aurora", "--", "verify").stderr.split())
@@ -528,13 +497,13 @@ def test_a_pod_without_an_internal_port_is_refused_as_too_old(cluster: Cluster) 
     assert "`kubectl describe aw aurora`" in error
 
 
-def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role() -> None:
+def test_forbidden_port_forward_names_one_rule_instead_of_the_edit_role():
     error = parse_error('error: pods "aurora-0" is forbidden: User "ada" cannot create resource "pods/portforward"')
     assert "resources: [pods/portforward]" in error.remedy
     assert "edit" not in error.remedy
 
 
-def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> None:
+def test_share_prints_a_link_with_a_ticket_for_each_player(cluster):
     key, resource = TicketKey.generate(), world(conditions=[{"type": "AccessApplied", "status": "True"}])
     cluster.says["objects"] = {"worlds.agentworld.dev": [resource]}
     assert "aurora does not accept tickets" in cluster.invoke("share", "--player", "ada").stderr
@@ -560,9 +529,7 @@ def test_share_prints_a_link_with_a_ticket_for_each_player(cluster: Cluster) -> 
 
 
 @pytest.mark.slow
-def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(
-    cluster: Cluster, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
-) -> None:
+def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(cluster, monkeypatch, tmp_path):
     monkeypatch.setattr(revoking, "TIMEOUT_SECONDS", 0)
     monkeypatch.setattr(revoking, "DISCONNECT_SECONDS", 0)
     resource = world(conditions=[{"type": "AccessApplied", "status": "False", "message": "aurora-0 is behind"}])
@@ -596,7 +563,7 @@ def test_share_revokes_and_prints_a_ticket_even_if_a_node_does_not_confirm(
     assert "would also revoke a new ticket" in cluster.invoke("share", "--player=ada").stderr
 
 
-async def test_a_revocation_gets_ninety_seconds_to_reach_the_nodes() -> None:
+async def test_a_revocation_gets_ninety_seconds_to_reach_the_nodes():
     waiting = asyncio.create_task(revoking.wait_until_enforced(lambda: asyncio.sleep(0, "aurora-0 is behind")))
     await asyncio.sleep(85)
     assert not waiting.done()

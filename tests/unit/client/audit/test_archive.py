@@ -1,7 +1,5 @@
 """An archive has one canonical encoding and contains all data for an audit. Any deviation is rejected."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import errno
@@ -16,7 +14,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.archive import ArchiveSource
 from agentworld_client.audit.archive_file import ArchiveDamaged, ArchiveWriter, file_hash
@@ -107,7 +104,7 @@ def written(path: Path, items: Entries) -> Path:
 
 
 class TestExport:
-    async def test_archive_is_a_tar_file_with_all_entries_in_order(self, chain: Chain, archive: Path) -> None:
+    async def test_archive_is_a_tar_file_with_all_entries_in_order(self, chain, archive):
         names = [name for name, _ in entries(archive)]
         assert names[:2] == ["archive.cbor", "genesis.cbor"]
         assert names.index(block_name(8)) < names.index(directory_name(1)) < names.index("snapshot/manifest.cbor")
@@ -118,7 +115,7 @@ class TestExport:
         assert (header.height, header.snapshot_height, header.state_root) == (HEIGHT, 6, chain.state.state_root)
 
     @pytest.mark.slow
-    async def test_the_same_world_gives_the_same_bytes(self, chain: Chain, archive: Path, tmp_path: Path) -> None:
+    async def test_the_same_world_gives_the_same_bytes(self, chain, archive, tmp_path):
         report = await exported(chain, tmp_path / "again.tar")
         assert read(tmp_path / "again.tar") == read(archive)
         assert report.archive_hash == file_hash(archive)
@@ -129,16 +126,14 @@ class TestExport:
 
     @pytest.mark.slow
     @pytest.mark.parametrize("height", range(HEIGHT + 1))
-    async def test_an_archive_up_to_any_height_verifies_like_its_source(
-        self, chain: Chain, tmp_path: Path, height: int
-    ) -> None:
+    async def test_an_archive_up_to_any_height_verifies_like_its_source(self, chain, tmp_path, height):
         report = await exported(chain, tmp_path / "world.tar", height=height)
         assert (report.height, report.snapshot_height) == (height, height // 3 * 3)
         root = chain.executions[height].chain.state_root if height < HEIGHT else chain.state.state_root
         for replay in (False, True):
             assert (await checked(tmp_path / "world.tar", replay=replay)).state_root == root == report.state_root
 
-    async def test_no_file_is_left_when_the_source_fails_verification(self, chain: Chain, tmp_path: Path) -> None:
+    async def test_no_file_is_left_when_the_source_fails_verification(self, chain, tmp_path):
         source = ChainSource(chain)
         source.bundles[4] = with_fields(source.bundles[4], "block", tick=99)
         with pytest.raises(VerificationFailed) as caught:
@@ -150,9 +145,7 @@ class TestExport:
             await export(ChainSource(chain), tmp_path / "world.tar", height=9)
         assert names_in(tmp_path) == []
 
-    async def test_existing_or_unwritable_path_is_rejected(
-        self, chain: Chain, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_existing_or_unwritable_path_is_rejected(self, chain, archive, tmp_path, text_snapshot):
         before = read(archive)
         for path in (archive, tmp_path / "no" / "world.tar"):
             with pytest.raises(InvalidField) as caught:
@@ -163,7 +156,7 @@ class TestExport:
 
 
 class TestReading:
-    async def test_archive_can_be_inspected_and_diffed_like_any_source(self, chain: Chain, archive: Path) -> None:
+    async def test_archive_can_be_inspected_and_diffed_like_any_source(self, chain, archive):
         with ArchiveSource(archive) as source:
             it = await Inspector.open(source)
             assert (await it.block("4"))["height"] == 4
@@ -181,7 +174,7 @@ class TestReading:
             with pytest.raises(NotFound):
                 await source.directory(3)
 
-    async def test_verification_can_start_at_the_archives_snapshot(self, archive: Path) -> None:
+    async def test_verification_can_start_at_the_archives_snapshot(self, archive):
         report = await checked(archive, replay=True, start=7)
         assert (report.from_height, report.height) == (7, HEIGHT)
 
@@ -265,7 +258,7 @@ TAMPERING: dict[str, Callable[[Entries], Entries]] = {
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", TAMPERING)
-async def test_tampered_archive_is_rejected(archive: Path, tmp_path: Path, how: str) -> None:
+async def test_tampered_archive_is_rejected(archive, tmp_path, how):
     items = entries(archive)
     changed = TAMPERING[how](list(items))
     assert changed != items
@@ -278,9 +271,7 @@ async def test_tampered_archive_is_rejected(archive: Path, tmp_path: Path, how: 
 @pytest.mark.parametrize(
     "field", ["max_batch_actions", "max_batch_bytes", "journal_events_per_segment", "snapshot_interval"]
 )
-async def test_signed_genesis_with_an_out_of_range_parameter_is_rejected(
-    chain: Chain, archive: Path, tmp_path: Path, field: str
-) -> None:
+async def test_signed_genesis_with_an_out_of_range_parameter_is_rejected(chain, archive, tmp_path, field):
     parameters = dataclasses.replace(chain.genesis.parameters, **{field: 0})
     genesis = make_genesis(parameters=parameters)
     items = header(genesis_hash=genesis_hash(genesis))(entries(archive))
@@ -296,7 +287,7 @@ async def test_signed_genesis_with_an_out_of_range_parameter_is_rejected(
 
 
 @pytest.mark.parametrize("more", [b"", b"\x01"])
-async def test_newer_archive_format_is_not_reported_as_damage(archive: Path, tmp_path: Path, more: bytes) -> None:
+async def test_newer_archive_format_is_not_reported_as_damage(archive, tmp_path, more):
     """This also holds if the header has unknown fields."""
     items = header(format=2)(entries(archive))
     data = bytes([items[0][1][0] + len(more)]) + items[0][1][1:] + more
@@ -305,7 +296,7 @@ async def test_newer_archive_format_is_not_reported_as_damage(archive: Path, tmp
 
 
 class TestFileFormat:
-    async def test_truncated_archive_is_reported_as_damaged(self, archive: Path, tmp_path: Path) -> None:
+    async def test_truncated_archive_is_reported_as_damaged(self, archive, tmp_path):
         data = read(archive)
         path = tmp_path / "cut.tar"
         for size in [1, 100, *range(BLOCK_BYTES, len(data), 7 * BLOCK_BYTES + 13), len(data) - 1, len(data) - 512]:
@@ -314,7 +305,7 @@ class TestFileFormat:
                 await checked(path)
 
     @pytest.mark.slow
-    async def test_changed_byte_at_any_offset_is_detected(self, archive: Path, tmp_path: Path) -> None:
+    async def test_changed_byte_at_any_offset_is_detected(self, archive, tmp_path):
         data = read(archive)
         path = tmp_path / "changed.tar"
         for place in range(0, len(data), 293):
@@ -322,7 +313,7 @@ class TestFileFormat:
             with pytest.raises(AgentWorldError):
                 await checked(path)
 
-    async def test_trailing_bytes_are_rejected(self, archive: Path, text_snapshot: SnapshotAssertion) -> None:
+    async def test_trailing_bytes_are_rejected(self, archive, text_snapshot):
         with archive.open("ab") as file:
             file.write(b"\0")
         with pytest.raises(ArchiveDamaged) as caught:
@@ -330,9 +321,7 @@ class TestFileFormat:
         assert str(caught.value) == text_snapshot
 
     @pytest.mark.parametrize("kind", [tarfile.SYMTYPE, tarfile.LNKTYPE, tarfile.DIRTYPE, tarfile.GNUTYPE_LONGNAME])
-    async def test_entries_other_than_regular_files_are_rejected(
-        self, archive: Path, tmp_path: Path, kind: bytes
-    ) -> None:
+    async def test_entries_other_than_regular_files_are_rejected(self, archive, tmp_path, kind):
         data = bytearray(read(archive))
         header = slice(2 * BLOCK_BYTES, 3 * BLOCK_BYTES)  # of the second entry
         assert parse_entry_header(data[header])[0] == "genesis.cbor"
@@ -346,9 +335,7 @@ class TestFileFormat:
         with pytest.raises(ArchiveDamaged):
             await checked(path)
 
-    async def test_compressed_repacked_or_unrelated_file_gets_a_specific_error(
-        self, archive: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_compressed_repacked_or_unrelated_file_gets_a_specific_error(self, archive, tmp_path, text_snapshot):
         data, again = read(archive), tmp_path / "again.tar"
         items, packed = entries(archive), io.BytesIO()
         with zipfile.ZipFile(packed, "w") as file:
@@ -375,7 +362,7 @@ class TestFileFormat:
             messages[name] = str(caught.value)
         assert messages == text_snapshot
 
-    def test_entry_header_round_trips_and_rejects_invalid_input(self) -> None:
+    def test_entry_header_round_trips_and_rejects_invalid_input(self):
         header_ = entry_header("blocks/1", 10)
         assert parse_entry_header(header_) == ("blocks/1", 10)
         for name, size in (("x" * 101, 1), ("x", -1), ("x", 2**40)):
@@ -386,7 +373,7 @@ class TestFileFormat:
                 parse_entry_header(data)
 
     @pytest.mark.slow
-    def test_missing_file_or_directory_is_rejected(self, tmp_path: Path) -> None:
+    def test_missing_file_or_directory_is_rejected(self, tmp_path):
         for path in (tmp_path / "none", tmp_path):
             with pytest.raises(InvalidField):
                 ArchiveSource(path)

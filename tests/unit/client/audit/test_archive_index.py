@@ -1,7 +1,5 @@
 """Reading an action and its state costs the same at any age of a world, and a wrong index changes no state."""
 
-from __future__ import annotations
-
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -71,7 +69,7 @@ def change_index(archive: Path, script: str) -> None:
         database.executescript(script)
 
 
-async def test_reads_of_an_archive_do_not_grow_with_its_age(chain: Chain, archive: Path, tmp_path: Path) -> None:
+async def test_reads_of_an_archive_do_not_grow_with_its_age(chain, archive, tmp_path):
     old = (await exported(chain, tmp_path / "old.tar")).file
     expected = await count_archive_reads(archive, chain, 8)
     assert [await count_archive_reads(old, chain, height) for height in (8, 23, OLD - 3)] == [expected] * 3
@@ -79,7 +77,7 @@ async def test_reads_of_an_archive_do_not_grow_with_its_age(chain: Chain, archiv
     assert await count_archive_reads(old, chain, 23) > 5 * expected
 
 
-async def test_reads_of_a_data_directory_do_not_grow_with_its_age(chain: Chain, tmp_path: Path) -> None:
+async def test_reads_of_a_data_directory_do_not_grow_with_its_age(chain, tmp_path):
     counts = []
     with closing(Ledger.open(tmp_path, chain.genesis)) as ledger:
         for height in (YOUNG, OLD):
@@ -95,7 +93,7 @@ async def test_reads_of_a_data_directory_do_not_grow_with_its_age(chain: Chain, 
     assert counts[0] == counts[1] > 0
 
 
-async def test_snapshots_of_a_large_state_are_thinned_out(tmp_path: Path) -> None:
+async def test_snapshots_of_a_large_state_are_thinned_out(tmp_path):
     chain = Chain()
     chain.commit(register("ada"))
     for nonce in range(1, 24):
@@ -127,9 +125,7 @@ async def test_snapshots_of_a_large_state_are_thinned_out(tmp_path: Path) -> Non
         ),
     ],
 )
-async def test_wrong_index_is_ignored_with_a_warning(
-    chain: Chain, archive: Path, damage: str, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_wrong_index_is_ignored_with_a_warning(chain, archive, damage, caplog):
     change_index(archive, damage)
     with ArchiveSource(archive) as source:
         await check_action(source, chain, 8)
@@ -137,14 +133,14 @@ async def test_wrong_index_is_ignored_with_a_warning(
 
 
 @pytest.mark.quick
-async def test_verification_starts_at_the_nearest_intact_snapshot_of_the_index(chain: Chain, archive: Path) -> None:
+async def test_verification_starts_at_the_nearest_intact_snapshot_of_the_index(chain, archive):
     assert (await checked(archive, start=8)).from_height == 7
     with closing(sqlite3.connect(index_path(archive), isolation_level=None)) as database:
         database.execute("UPDATE blobs SET data = x'00' WHERE hash = ?", [chain.bundles[5].block.snapshot_ref])
     assert (await checked(archive, start=8)).from_height == 4
 
 
-async def test_index_hides_no_damage_of_the_last_snapshot(chain: Chain, archive: Path) -> None:
+async def test_index_hides_no_damage_of_the_last_snapshot(chain, archive):
     with archive.open("r+b") as file:
         file.seek(read(archive).rindex(chain.blobs[chain.bundles[8].block.snapshot_ref or ""]))
         file.write(b"x")
@@ -152,13 +148,13 @@ async def test_index_hides_no_damage_of_the_last_snapshot(chain: Chain, archive:
         await checked(archive, start=10, up_to=10)
 
 
-async def test_action_that_the_index_lacks_is_reported_with_the_index(archive: Path) -> None:
+async def test_action_that_the_index_lacks_is_reported_with_the_index(archive):
     with ArchiveSource(archive) as source, pytest.raises(NotFound) as caught:
         await source.height_of_action("a" * 64)
     assert str(index_path(archive)) in str(caught.value)
 
 
-async def test_index_hides_no_damage_from_a_verification(archive: Path) -> None:
+async def test_index_hides_no_damage_from_a_verification(archive):
     with archive.open("r+b") as file:
         file.seek(read(archive).index(block_name(2).encode()))
         file.write(b"x")
@@ -166,9 +162,7 @@ async def test_index_hides_no_damage_from_a_verification(archive: Path) -> None:
         await checked(archive, start=10, up_to=10)
 
 
-async def test_foreign_file_is_kept_and_the_archive_is_the_same_without_an_index(
-    chain: Chain, archive: Path, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_foreign_file_is_kept_and_the_archive_is_the_same_without_an_index(chain, archive, tmp_path, caplog):
     other = tmp_path / "other.tar"
     index_path(other).write_bytes(b"notes")
     await exported(chain, other, height=YOUNG)
@@ -178,7 +172,7 @@ async def test_foreign_file_is_kept_and_the_archive_is_the_same_without_an_index
         await check_action(source, chain, 8)
 
 
-async def test_failed_export_leaves_no_index(chain: Chain, tmp_path: Path) -> None:
+async def test_failed_export_leaves_no_index(chain, tmp_path):
     forged = Chain(chain.genesis)
     forged.bundles = [*chain.bundles[:YOUNG], with_fields(chain.bundles[YOUNG], "block", tick=99)]
     with pytest.raises(VerificationFailed):

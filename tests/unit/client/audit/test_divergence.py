@@ -1,7 +1,5 @@
 """Bisection finds the height and the action at which two sources diverge, with few probes."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 import functools
@@ -9,7 +7,6 @@ import math
 from collections.abc import Iterable, Sequence
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.divergence import SIDES, Comparison, compare
 from agentworld_client.errors import VerificationFailed
@@ -87,7 +84,7 @@ def probed(source: ChainSource) -> int:
 
 class TestDivergentHeight:
     @pytest.mark.parametrize("parted", range(2, HEIGHT + 1))
-    async def test_divergence_at_any_height_is_found_in_logarithmic_probes(self, chain: Chain, parted: int) -> None:
+    async def test_divergence_at_any_height_is_found_in_logarithmic_probes(self, chain, parted):
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=parted))
         found = await compare(one, other)
         assert (found.agreed, found.divergence.height, found.compared) == (parted - 1, parted, HEIGHT)
@@ -98,7 +95,7 @@ class TestDivergentHeight:
         assert set(found.divergence.fields) >= {"action_root", "event_root", "state_root", "signature"}
         assert found.divergence.parent_hash == other.bundles[parted - 1].block.prev_block_hash
 
-    async def test_matching_sources_need_one_probe(self, chain: Chain) -> None:
+    async def test_matching_sources_need_one_probe(self, chain):
         one, other = ChainSource(chain), ChainSource(a_chain(HEIGHT - 3))
         assert await compare(one, other) == Comparison(agreed=HEIGHT - 3, compared=HEIGHT - 3, probes=1)
         assert await compare(one, other, up_to=4) == Comparison(agreed=4, compared=4, probes=1)
@@ -106,7 +103,7 @@ class TestDivergentHeight:
         with pytest.raises(NotAvailable):
             await compare(one, other, up_to=HEIGHT)
 
-    async def test_extra_action_is_reported_as_a_batch_difference(self, chain: Chain) -> None:
+    async def test_extra_action_is_reported_as_a_batch_difference(self, chain):
         shorter = extended(a_chain(HEIGHT - 1), moves(HEIGHT)[:2])
         found = (await compare(ChainSource(chain), ChainSource(shorter))).divergence
         assert (found.position, found.actions) == (2, (moves(HEIGHT)[2].action_id, ""))
@@ -117,7 +114,7 @@ class TestDivergentResult:
 
     @pytest.mark.parametrize("height", few_of([2, 9, HEIGHT]))
     @pytest.mark.parametrize("position", range(len(PEOPLE)))
-    async def test_forged_event_is_traced_to_its_action(self, chain: Chain, height: int, position: int) -> None:
+    async def test_forged_event_is_traced_to_its_action(self, chain, height, position):
         source, event, _ = with_wrong(chain, height, event=1 + position)
         found = await self.differing(source, chain)
         assert (found.what, found.field, found.position, found.number) == ("event", "kind", position, event.event_id)
@@ -125,18 +122,18 @@ class TestDivergentResult:
         assert str(found).endswith(f"{SIDES[0]} agent.moved_elsewhere, {SIDES[1]} agent.moved")
 
     @pytest.mark.parametrize("position", range(len(PEOPLE)))
-    async def test_forged_receipt_is_traced_to_its_action(self, chain: Chain, position: int) -> None:
+    async def test_forged_receipt_is_traced_to_its_action(self, chain, position):
         source, _, _ = with_wrong(chain, 9, receipt=position)
         found = await self.differing(source, chain)
         assert (found.what, found.field, found.position) == ("receipt", "message", position)
 
-    async def test_difference_of_the_earlier_action_is_reported(self, chain: Chain) -> None:
+    async def test_difference_of_the_earlier_action_is_reported(self, chain):
         source, _, _ = with_wrong(chain, 9, event=3, receipt=0)
         assert (await self.differing(source, chain)).what == "receipt"
         source, _, _ = with_wrong(chain, 9, event=1, receipt=2)
         assert (await self.differing(source, chain)).what == "event"
 
-    async def test_step_events_have_no_action_and_are_ordered_around_the_actions(self, chain: Chain) -> None:
+    async def test_step_events_have_no_action_and_are_ordered_around_the_actions(self, chain):
         source, _, _ = with_wrong(chain, 9, event=0, receipt=0)
         found = await self.differing(source, chain)
         assert (found.what, found.action_id, found.position) == ("event", "", -1)
@@ -145,7 +142,7 @@ class TestDivergentResult:
         source, _, _ = with_wrong(chain, 9, event=4)
         assert (await self.differing(source, chain)).action_id == ""
 
-    async def test_only_the_differing_journal_segment_is_fetched(self, chain: Chain) -> None:
+    async def test_only_the_differing_journal_segment_is_fetched(self, chain):
         source, _, _ = with_wrong(chain, 9, event=4)
         read: list[str] = []
         blob = source.blob
@@ -160,7 +157,7 @@ class TestDivergentResult:
         assert len(block.segments) == 2
         assert read == [block.segments[1].content_hash]
 
-    async def test_missing_blobs_give_the_differing_fields_without_details(self, chain: Chain) -> None:
+    async def test_missing_blobs_give_the_differing_fields_without_details(self, chain):
         source, _, _ = with_wrong(chain, 9, event=1)
         source.blobs.clear()
         found = (await compare(source, ChainSource(chain))).divergence
@@ -177,7 +174,7 @@ class TestDivergentResult:
 
 class TestVerdicts:
     @pytest.mark.parametrize("height", [2, 3, 9, HEIGHT])
-    async def test_replay_determines_which_source_is_correct(self, chain: Chain, height: int) -> None:
+    async def test_replay_determines_which_source_is_correct(self, chain, height):
         source, _, _ = with_wrong(chain, height, event=2)
         found = (await compare(source, ChainSource(chain), replay=True)).divergence
         wrong, right = found.verdicts
@@ -186,7 +183,7 @@ class TestVerdicts:
         assert (wrong.difference.position, wrong.difference.executed) == (1, "agent.moved")
         assert found.as_dict()["verdicts"][0]["difference"]["position"] == 1
 
-    async def test_replay_loads_the_prior_state_from_either_source(self, chain: Chain) -> None:
+    async def test_replay_loads_the_prior_state_from_either_source(self, chain):
         source, _, _ = with_wrong(chain, 9, event=2)
         kept = dict(source.blobs)
         source.blobs.clear()
@@ -199,11 +196,11 @@ class TestVerdicts:
         source.blobs.update(kept)
         assert (await compare(source, right, replay=True)).divergence is not None
 
-    async def test_two_valid_certified_branches_are_both_correct(self, chain: Chain) -> None:
+    async def test_two_valid_certified_branches_are_both_correct(self, chain):
         found = await compare(ChainSource(chain), ChainSource(a_chain(HEIGHT, other_from=12)), replay=True)
         assert [verdict.right for verdict in found.divergence.verdicts] == [True, True]
 
-    async def test_block_without_a_quorum_gets_a_certificate_error(self, chain: Chain) -> None:
+    async def test_block_without_a_quorum_gets_a_certificate_error(self, chain):
         source, _, _ = with_wrong(chain, 9, event=2)
         bundle = source.bundles[-1]
         source.bundles[-1] = dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=("a",)))
@@ -213,16 +210,14 @@ class TestVerdicts:
 
 
 class TestInconsistentSources:
-    async def test_different_genesis_is_rejected(self, chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+    async def test_different_genesis_is_rejected(self, chain, text_snapshot):
         other = Chain(make_genesis(first_directory({"a": 2, "b": 1, "c": 1, "d": 1})))
         with pytest.raises(VerificationFailed) as caught:
             await compare(ChainSource(chain), ChainSource(other))
         assert str(caught.value) == text_snapshot
         assert caught.value.place == "genesis"
 
-    async def test_block_with_the_wrong_parent_hash_is_rejected(
-        self, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_block_with_the_wrong_parent_hash_is_rejected(self, chain, text_snapshot):
         other = ChainSource(chain)
         bundle = other.bundles[8]
         block = resign(dataclasses.replace(bundle.block, prev_block_hash="1" * 64), "a")
@@ -233,9 +228,7 @@ class TestInconsistentSources:
         assert str(caught.value) == text_snapshot
         assert (caught.value.height, caught.value.place) == (9, "block.prev_block_hash")
 
-    async def test_announced_block_that_is_not_served_is_rejected(
-        self, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_announced_block_that_is_not_served_is_rejected(self, chain, text_snapshot):
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         blocks = other.blocks
 
@@ -247,9 +240,7 @@ class TestInconsistentSources:
             await compare(ChainSource(chain), other)
         assert str(caught.value) == text_snapshot
 
-    async def test_block_with_the_wrong_height_is_rejected(
-        self, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_block_with_the_wrong_height_is_rejected(self, chain, text_snapshot):
         other = ChainSource(a_chain(HEIGHT, other_from=9))
         other.bundles[7] = other.bundles[6]
         with pytest.raises(VerificationFailed) as caught:

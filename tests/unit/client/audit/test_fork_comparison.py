@@ -1,11 +1,8 @@
 """Comparing a fork with its parent or a sibling finds the first difference in their actions or outcomes."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld.world import World
 from agentworld_client.audit.archive import ArchiveSource
@@ -31,7 +28,7 @@ def a_world(name: str = "world") -> World:
 
 
 @pytest.mark.quick
-async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> None:
+async def test_forks_diverge_at_the_first_differing_action(tmp_path):
     world = a_world()
     future = world.fork("other")
     for one in (world, future):
@@ -53,7 +50,7 @@ async def test_forks_diverge_at_the_first_differing_action(tmp_path: Path) -> No
     ]
 
 
-async def test_the_seals_of_transcripts_are_no_difference(tmp_path: Path) -> None:
+async def test_the_seals_of_transcripts_are_no_difference(tmp_path):
     world = a_world()
     future = world.fork("other")
     future.agent("ada").act("object.create", object_id="record-1", data="first hash")
@@ -67,7 +64,7 @@ async def test_the_seals_of_transcripts_are_no_difference(tmp_path: Path) -> Non
     assert [action["payload"]["object_id"] for action in found.as_dict()["parted"]] == ["note", "note"]
 
 
-async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path: Path) -> None:
+async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path):
     world = a_world()
     future = world.fork("other")
     world.agent("bob")
@@ -79,7 +76,7 @@ async def test_extra_action_in_the_parent_is_the_divergence_point(tmp_path: Path
     assert (first["actor_id"], second["actor_id"], second["code"]) == ("bob", "ada", "not_found")
 
 
-async def test_sibling_forks_match_if_one_is_a_prefix_of_the_other(tmp_path: Path) -> None:
+async def test_sibling_forks_match_if_one_is_a_prefix_of_the_other(tmp_path):
     world = a_world()
     futures = [world.fork(name) for name in ("one", "two")]
     for future in (*futures, futures[0]):
@@ -88,13 +85,11 @@ async def test_sibling_forks_match_if_one_is_a_prefix_of_the_other(tmp_path: Pat
     assert (found.worlds, found.alike, found.parted) == (("one", "two"), 1, None)
 
 
-async def test_unrelated_worlds_are_not_compared(tmp_path: Path) -> None:
+async def test_unrelated_worlds_are_not_compared(tmp_path):
     assert await compared(tmp_path, a_world(), a_world("other")) is None
 
 
-async def test_origin_state_that_the_parent_never_had_is_rejected(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_origin_state_that_the_parent_never_had_is_rejected(tmp_path, monkeypatch, text_snapshot):
     world = a_world()
     future = world.fork("other")
     block = ArchiveSource.block

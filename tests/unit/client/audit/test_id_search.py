@@ -1,7 +1,5 @@
 """An ID is found by its first digits in the whole history, and a search never hides what it has left out."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -56,18 +54,18 @@ def gateway_that_answers(source: ChainSource, error: NotFound | InvalidField) ->
     [("#1,200", 1200), ("00000008", 8), ("00000008…", "00000008"), ("12345678", "12345678"),
      (" `ABCDEF01B...`,", "abcdef01b"), ("0xabcdef01", "abcdef01")],
 )  # fmt: skip
-async def test_pasted_text_is_a_height_or_an_id(chain: Chain, text: str, expected: int | str) -> None:
+async def test_pasted_text_is_a_height_or_an_id(chain, text, expected):
     assert await parse_height_or_id(ChainSource(chain), text, field="id") == expected
 
 
-async def test_ambiguous_digits_are_refused_with_the_candidates(chain: Chain) -> None:
+async def test_ambiguous_digits_are_refused_with_the_candidates(chain):
     with pytest.raises(AmbiguousId) as caught:
         await find_id(ChainSource(chain), TWIN, "abcdef01")
     assert caught.value.as_dict()["candidates"] == list(TWINS.values())
     assert await find_id(ChainSource(chain), TWIN, "abcdef01b") == Found(TWINS[8], 8)
 
 
-async def test_blocks_that_were_not_searched_are_named(chain: Chain, caplog: pytest.LogCaptureFixture) -> None:
+async def test_blocks_that_were_not_searched_are_named(chain, caplog):
     with pytest.raises(NotFound, match="lacks the blocks 1 to 3") as caught:
         await find_id(PrunedSource(chain), TWIN, "abcdef01a")
     assert caught.value.reason == "not_indexed"
@@ -75,7 +73,7 @@ async def test_blocks_that_were_not_searched_are_named(chain: Chain, caplog: pyt
     assert "lacks the blocks 1 to 3" in caplog.text
 
 
-async def test_the_blocks_before_a_gateways_index_are_scanned(chain: Chain) -> None:
+async def test_the_blocks_before_a_gateways_index_are_scanned(chain):
     action_id = chain.bundles[0].batch.actions[0].action_id
     error = NotIndexed("action not found", first_height=2, field="action_id", value=action_id)
     with gateway_that_answers(ChainSource(chain), error) as client:

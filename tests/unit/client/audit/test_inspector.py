@@ -1,13 +1,10 @@
 """The inspector returns only verified data. It rejects other data and reports the affected height."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
 from aiohttp import web
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.inspector import Inspector
 from agentworld_client.errors import VerificationFailed
@@ -37,7 +34,7 @@ def source(chain: Chain) -> ChainSource:
 
 
 class TestLookups:
-    async def test_block_is_found_by_height_and_by_hash(self, chain: Chain, source: ChainSource) -> None:
+    async def test_block_is_found_by_height_and_by_hash(self, chain, source):
         it = await Inspector.open(source, trusted_genesis=genesis_hash(chain.genesis))
         bundle = chain.bundles[7]
         by_height = await it.block("8")
@@ -47,9 +44,7 @@ class TestLookups:
         assert len(by_height["certificate"]["votes"]) == 4
         assert "epoch 2" in by_height["proof"][0]
 
-    async def test_state_is_rebuilt_at_any_height(
-        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_state_is_rebuilt_at_any_height(self, chain, source, text_snapshot):
         it = await Inspector.open(source)
         for height, expected in ((4, {"lit": False}), (5, {"lit": False}), (6, {"lit": True}), (8, {"lit": True})):
             found = await it.state("object/lamp", height=height)
@@ -61,7 +56,7 @@ class TestLookups:
             await it.state("object/lamp", height=3)
         assert str(caught.value) == text_snapshot
 
-    async def test_receipt_includes_its_action(self, chain: Chain, source: ChainSource) -> None:
+    async def test_receipt_includes_its_action(self, chain, source):
         refused = chain.bundles[6].batch.actions[0]
         found = await (await Inspector.open(source)).receipt(refused.action_id)
         assert (found["height"], found["ok"], found["code"]) == (7, False, "unauthorized")
@@ -69,9 +64,7 @@ class TestLookups:
         source.pooled.add("a" * 64)
         assert (await (await Inspector.open(source)).receipt("a" * 64))["proof"] == []
 
-    async def test_snapshot_is_found_by_height_and_by_hash(
-        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_snapshot_is_found_by_height_and_by_hash(self, chain, source, text_snapshot):
         it = await Inspector.open(source)
         found = await it.snapshot("6")
         assert found == await it.snapshot(chain.bundles[5].block.snapshot_ref or "")
@@ -80,9 +73,7 @@ class TestLookups:
             await it.snapshot("5")
         assert str(caught.value) == text_snapshot
 
-    async def test_segment_is_linked_to_the_block_that_references_it(
-        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_segment_is_linked_to_the_block_that_references_it(self, chain, source, text_snapshot):
         segment = chain.bundles[7].block.segments[1]
         found = await (await Inspector.open(source)).segment(segment.content_hash)
         assert (found["height"], found["events"][0]["event_id"]) == (8, segment.from_event_id)
@@ -102,7 +93,7 @@ class TestLookups:
         ("segment", "a" * 64), ("state", "agent/eve"),
     ],
 )  # fmt: skip
-async def test_missing_item_raises_not_found(source: ChainSource, ask: str, name: str) -> None:
+async def test_missing_item_raises_not_found(source, ask, name):
     with pytest.raises(NotFound):
         await getattr(await Inspector.open(source), ask)(name)
 
@@ -112,7 +103,7 @@ async def test_missing_item_raises_not_found(source: ChainSource, ask: str, name
     [("block", "-1"), ("block", "x"), ("block", "a" * 65), ("block", "abcdef0"), ("receipt", "9"), ("receipt", ""),
      ("snapshot", "latest"), ("segment", "../x"), ("state", ""), ("state", "k" * 257)],
 )  # fmt: skip
-async def test_malformed_id_raises_invalid_field(source: ChainSource, ask: str, name: str) -> None:
+async def test_malformed_id_raises_invalid_field(source, ask, name):
     with pytest.raises(InvalidField):
         await getattr(await Inspector.open(source), ask)(name)
 
@@ -130,7 +121,7 @@ class TestTamperedSource:
             ("batch", {"actions": ()}), ("certificate", {"votes": ()}), ("certificate", {"height": 3}),
         ],
     )  # fmt: skip
-    async def test_modified_block_is_rejected(self, source: ChainSource, part: str, fields: dict[str, Any]) -> None:
+    async def test_modified_block_is_rejected(self, source, part, fields):
         source.bundles[7] = with_fields(source.bundles[7], part, **fields)
         if fields == {"directory_epoch": 7}:
             with pytest.raises(NotFound):
@@ -138,9 +129,7 @@ class TestTamperedSource:
             return
         assert (await self.failure(source, "block", "8")).height == 8
 
-    async def test_block_other_than_the_requested_one_is_rejected(
-        self, source: ChainSource, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_block_other_than_the_requested_one_is_rejected(self, source, text_snapshot):
         wanted = block_hash_of(source.bundles[7].block)
 
         async def other(block: object) -> Any:
@@ -150,14 +139,12 @@ class TestTamperedSource:
         assert str(await self.failure(source, "block", wanted)) == text_snapshot
         assert str(await self.failure(source, "block", "8")) == text_snapshot
 
-    async def test_unsigned_membership_directory_is_rejected(self, chain: Chain, source: ChainSource) -> None:
+    async def test_unsigned_membership_directory_is_rejected(self, chain, source):
         unsigned = dataclasses.replace(successor(chain.genesis.directory, DirectoryChanges()), signatures=())
         source.bundles[1] = with_fields(source.bundles[1], "batch", directory=unsigned)
         assert (await self.failure(source, "block", "8")).cause_code in ("unauthorized", "invalid_signature")
 
-    async def test_receipts_and_snapshot_manifest_of_another_block_are_rejected(
-        self, chain: Chain, source: ChainSource, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_receipts_and_snapshot_manifest_of_another_block_are_rejected(self, chain, source, text_snapshot):
         action_id = chain.bundles[7].batch.actions[0].action_id
         source.blobs[chain.bundles[7].block.receipts_root] = chain.executions[6].blobs[
             chain.bundles[6].block.receipts_root
@@ -167,14 +154,12 @@ class TestTamperedSource:
         source.blobs[second] = source.blobs[first]
         assert (await self.failure(source, "snapshot", "6")).cause_code == "hash_mismatch"
 
-    async def test_journal_that_does_not_match_the_signed_state_root_is_rejected(
-        self, chain: Chain, source: ChainSource
-    ) -> None:
+    async def test_journal_that_does_not_match_the_signed_state_root_is_rejected(self, chain, source):
         source.bundles[7] = recertified(chain.bundles[7], state_root="1" * 64)
         error = await self.failure(source, "state", "agent/ada")
         assert (error.height, error.place) == (8, "block.state_root")
 
-    async def test_untrusted_or_modified_genesis_is_rejected(self, source: ChainSource) -> None:
+    async def test_untrusted_or_modified_genesis_is_rejected(self, source):
         with pytest.raises(VerificationFailed):
             await Inspector.open(source, trusted_genesis="a" * 64)
         source.world = dataclasses.replace(source.world, created_at_ms=5)
@@ -203,7 +188,7 @@ class TestGatewayProofs:
         async with scripted(answer) as gateway, GatewayClient(gateway.url, patience=0) as client:
             return await (await Inspector.open(client)).state(key)
 
-    async def test_the_value_comes_from_the_proof(self, chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+    async def test_the_value_comes_from_the_proof(self, chain, text_snapshot):
         found = await self.ask(chain, "agent/bob", value={"position": [0, 0]})
         assert (found["value"]["position"], found["height"]) == ([5, 5], 8)
         assert len(found["proof"]) == 3
@@ -223,6 +208,6 @@ class TestGatewayProofs:
             },
         ],
     )  # fmt: skip
-    async def test_invalid_proof_is_rejected(self, chain: Chain, lies: dict[str, Any]) -> None:
+    async def test_invalid_proof_is_rejected(self, chain, lies):
         with pytest.raises(VerificationFailed):
             await self.ask(chain, "agent/bob", **lies)

@@ -3,8 +3,6 @@
 These workers run in the test's own process, so that a seed decides which ranges they take.
 """
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import pickle
@@ -117,7 +115,7 @@ async def outcome(verifier: Verifier, source: ChainSource, **bounds) -> dict:
 
 
 @pytest.mark.parametrize("seeds", [range(12), pytest.param(range(12, 100), marks=pytest.mark.slow)], ids=str)
-async def test_the_outcome_equals_that_of_one_job(chains, use_workers, tmp_path, seeds) -> None:
+async def test_the_outcome_equals_that_of_one_job(chains, use_workers, tmp_path, seeds):
     seen = Counter()
     for seed in seeds:
         chance, source = random.Random(seed), ChainSource(chains[0])
@@ -137,7 +135,7 @@ async def test_the_outcome_equals_that_of_one_job(chains, use_workers, tmp_path,
     assert min(seen[True], seen[False]) > 0, "workers must have had a part in valid and in invalid histories"
 
 
-async def test_workers_can_verify_all_ranges_but_the_first(chains, use_workers) -> None:
+async def test_workers_can_verify_all_ranges_but_the_first(chains, use_workers):
     source, heights = ChainSource(chains[0]), []
     use_workers(source, lambda _heights: True)
     verifier = create_verifier(source, replay=True)
@@ -149,7 +147,7 @@ async def test_workers_can_verify_all_ranges_but_the_first(chains, use_workers) 
 
 @pytest.mark.quick
 @pytest.mark.parametrize("changes_blocks", [False, True])
-async def test_a_source_that_changes_during_the_audit(chains, use_workers, changes_blocks: bool) -> None:
+async def test_a_source_that_changes_during_the_audit(chains, use_workers, changes_blocks):
     source = ChainSource(chains[0])
     expected = await outcome(Verifier(source.world, replay=True), source)
 
@@ -169,7 +167,7 @@ async def test_a_source_that_changes_during_the_audit(chains, use_workers, chang
 
 
 @pytest.mark.parametrize("start", [4, 5, 6, 23])
-async def test_a_part_names_the_block_that_it_follows(chains, use_workers, start: int) -> None:
+async def test_a_part_names_the_block_that_it_follows(chains, use_workers, start):
     source = ChainSource(chains[0])
     use_workers(source, lambda _heights: True)
     verifier = create_verifier(source, replay=True)
@@ -180,5 +178,5 @@ async def test_a_part_names_the_block_that_it_follows(chains, use_workers, start
 @pytest.mark.parametrize(
     ("spare_mib", "snapshot_mib", "jobs"), [(None, 128, 8), (4096, 0, 8), (600, 0, 2), (4096, 128, 3), (10, 0, 1)]
 )
-def test_the_default_number_of_jobs_fits_the_memory(spare_mib, snapshot_mib, jobs) -> None:
+def test_the_default_number_of_jobs_fits_the_memory(spare_mib, snapshot_mib, jobs):
     assert count_jobs(cores=8, spare_bytes=spare_mib and spare_mib << 20, snapshot_bytes=snapshot_mib << 20) == jobs

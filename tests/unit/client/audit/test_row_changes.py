@@ -1,7 +1,5 @@
 """The history of a module's rows includes the rows that a rollback restores."""
 
-from __future__ import annotations
-
 import asyncio
 
 from agentworld.history import read_history
@@ -11,14 +9,13 @@ from tests.unit.core.world.modules.governed import LIMITS, FakeSandbox, manifest
 from tests.unit.core.world.modules.test_rows import ROLLBACK, write_row
 from tests.unit.node.conftest import alone
 from tests.unit.node.material import WORLD, signer
-from tests.unit.node.running import MemoryWorld
 
 __all__ = ["alone"]  # a fixture
 
 CODE = b"tally"
 
 
-async def test_a_rollback_also_restores_the_rows_that_changed_earlier_in_its_own_block(alone: MemoryWorld) -> None:
+async def test_a_rollback_also_restores_the_rows_that_changed_earlier_in_its_own_block(alone):
     sandbox = FakeSandbox()
     artifact = sandbox.add(CODE, write_row)
     alone.sandbox_of = lambda _name: sandbox

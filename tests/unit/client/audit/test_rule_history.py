@@ -1,7 +1,5 @@
 """The histories of the rules in consecutive ranges of a chain add up to that of the whole chain."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.audit.rule_history import RuleHistory, RuleVersion

@@ -1,11 +1,8 @@
 """The state diff between two heights is computed from verified journals, in either direction, with its causes."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.state_diff import Changes, changes_between
 from agentworld_client.errors import VerificationFailed
@@ -36,7 +33,7 @@ def entries(tree: Tree) -> dict[str, bytes]:
 
 
 @pytest.mark.parametrize("start", few_of(range(HEIGHT + 1), 3))
-async def test_diff_matches_the_two_states_for_any_pair_of_heights(chain: Chain, start: int) -> None:
+async def test_diff_matches_the_two_states_for_any_pair_of_heights(chain, start):
     states = trees(chain)
     for end in range(HEIGHT + 1):
         found = await changes(chain, start, end)
@@ -51,7 +48,7 @@ async def test_diff_matches_the_two_states_for_any_pair_of_heights(chain: Chain,
         assert kinds == expected, (start, end)
 
 
-async def test_diff_has_decoded_values_and_the_events_that_caused_them(chain: Chain) -> None:
+async def test_diff_has_decoded_values_and_the_events_that_caused_them(chain):
     found = {item.key: item for item in (await changes(chain, 3, 8)).keys}
     lamp = found["object/lamp"]
     assert (lamp.group, lamp.change, lamp.events, lamp.before) == ("object", "added", 2, None)
@@ -68,7 +65,7 @@ async def test_diff_has_decoded_values_and_the_events_that_caused_them(chain: Ch
     assert document["keys"][0]["group"] == "agent"
 
 
-async def test_block_without_votes_is_rejected(chain: Chain) -> None:
+async def test_block_without_votes_is_rejected(chain):
     source = ChainSource(chain)
     source.bundles[4] = with_fields(source.bundles[4], "certificate", votes=())
     with pytest.raises(VerificationFailed) as caught:
@@ -77,7 +74,7 @@ async def test_block_without_votes_is_rejected(chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("lie", ["another journal", "no journal", "root"])
-async def test_journal_that_does_not_match_its_block_is_rejected(chain: Chain, lie: str) -> None:
+async def test_journal_that_does_not_match_its_block_is_rejected(chain, lie):
     source = ChainSource(chain)
     block = source.bundles[4].block
     if lie == "another journal":
@@ -93,7 +90,7 @@ async def test_journal_that_does_not_match_its_block_is_rejected(chain: Chain, l
     assert caught.value.height == 5
 
 
-async def test_height_beyond_the_head_raises_not_available(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+async def test_height_beyond_the_head_raises_not_available(chain, text_snapshot):
     with pytest.raises(NotAvailable) as caught:
         await changes(chain, 2, 9)
     assert str(caught.value) == text_snapshot

@@ -1,13 +1,10 @@
 """The bounded summary of how the states of two worlds differ, and its output in `agentworld compare`."""
 
-from __future__ import annotations
-
 import json
 from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld.world import World
@@ -33,7 +30,7 @@ def compared(folder: Path, one: World, other: World, *words: str) -> Result:
     return CliRunner().invoke(app, ["compare", str(folder / "other"), "--source", str(folder / "one"), *words])
 
 
-def test_table_summary_has_statistics_and_differing_rows() -> None:
+def test_table_summary_has_statistics_and_differing_rows():
     same = {"row/town/people/ada": {"gold": 1, "age": 3}, "row/town/people-2/x": 1}
     one = {**same, "row/town/people/bob": {"gold": 5, "age": 4, "news": None, "sick": 1}, "nonce/bob/key": 1}
     other = {**same, "row/town/people/bob": {"gold": 9, "age": 4, "sick": True}, "row/town/people/e/ve": "new"}
@@ -50,7 +47,7 @@ def test_table_summary_has_statistics_and_differing_rows() -> None:
     ]
 
 
-def test_resources_are_summed_by_kind_and_undecodable_state_is_shown_as_hex() -> None:
+def test_resources_are_summed_by_kind_and_undecodable_state_is_shown_as_hex():
     one = {"resource/ada/power": {"amount": 1}, "resource/ada/data": {"amount": 7}, "modstate/m": {"state": b"\xff"}}
     state, resources = parts(one, {**one, "resource/bob/power": {"amount": 2}, "modstate/m": {"state": b"\xfe"}})[
         "parts"
@@ -59,7 +56,7 @@ def test_resources_are_summed_by_kind_and_undecodable_state_is_shown_as_hex() ->
     assert [(it["path"], it["values"][1]["sum"]) for it in resources["numbers"]] == [(["power"], 3)]
 
 
-def test_another_order_or_a_tuple_is_a_difference() -> None:
+def test_another_order_or_a_tuple_is_a_difference():
     one, other = {"zoe": [3, 4], "al": [{"b": 1, "a": 2}]}, {"al": [{"a": 2, "b": 1}], "zoe": (3, 4)}
     (part,) = parts({"row/town/queues/x": one}, {"row/town/queues/x": other})["parts"]
     assert [(item["path"], item["one"], item["other"]) for item in part["differences"]] == [
@@ -69,7 +66,7 @@ def test_another_order_or_a_tuple_is_a_difference() -> None:
     ]
 
 
-def test_summary_size_is_bounded_for_many_rows_fields_and_tables() -> None:
+def test_summary_size_is_bounded_for_many_rows_fields_and_tables():
     def state(gold: int) -> dict[str, Any]:
         rows = {
             f"row/a/people/{at}": {"owes": {f"{at}-{to}": gold for to in range(30)}, "wealth": gold}
@@ -84,7 +81,7 @@ def test_summary_size_is_bounded_for_many_rows_fields_and_tables() -> None:
     assert (len(people["numbers"]), people["numbers"][-1]["path"]) == (20, ["wealth"])
 
 
-def test_compare_prints_the_summary_of_two_forks(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_compare_prints_the_summary_of_two_forks(tmp_path, text_snapshot):
     world = World()
     world.agents(["ada", "bob"])
     futures = world.fork("left"), world.fork("right")
@@ -99,7 +96,7 @@ def test_compare_prints_the_summary_of_two_forks(tmp_path: Path, text_snapshot: 
     assert json.loads(compared(tmp_path, *futures, "--rows", "0", "-o", "json").stdout)["outcome"] is None
 
 
-def test_newlines_in_agent_data_are_escaped(tmp_path: Path) -> None:
+def test_newlines_in_agent_data_are_escaped(tmp_path):
     world = World()
     world.agent("ada").act("object.create", object_id="sign", data={"a\nb": ""})
     future = world.fork("other")
@@ -108,7 +105,7 @@ def test_newlines_in_agent_data_are_escaped(tmp_path: Path) -> None:
     assert " ".join(last.split()) == r"sign data.a\nb x\nheight 9 9"
 
 
-def test_compare_reports_identical_states(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_compare_reports_identical_states(tmp_path, text_snapshot):
     world = World()
     world.agent("ada")
     shown = compared(tmp_path, world, world.fork("idle"))
@@ -116,9 +113,7 @@ def test_compare_reports_identical_states(tmp_path: Path, text_snapshot: Snapsho
     assert shown.stdout.splitlines()[-1] == text_snapshot
 
 
-def test_divergence_is_reported_even_if_a_state_is_unavailable(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_divergence_is_reported_even_if_a_state_is_unavailable(tmp_path, monkeypatch, text_snapshot):
     async def gone(*_: object, **__: object) -> None:
         raise NotFound("pruned for this test")
 
@@ -133,7 +128,7 @@ def test_divergence_is_reported_even_if_a_state_is_unavailable(
 
 
 @pytest.mark.slow
-def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_height(tmp_path: Path) -> None:
+def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_height(tmp_path):
     runs = World(seed=1), World(seed=1)
     for steps, run in enumerate(runs, 1):
         for x in range(steps):
@@ -143,7 +138,7 @@ def test_runs_with_the_same_seed_are_compared_at_their_heads_or_at_a_given_heigh
     assert [it["outcome"]["parts"][0]["differences"][0]["other"] for it in found] == [[1, 2], [0, 2]]
 
 
-def test_departed_agent_is_a_difference_but_a_helper_is_not() -> None:
+def test_departed_agent_is_a_difference_but_a_helper_is_not():
     here = {"position": [0, 0]}
     one = {"agent/ada": here, "agent/bob": here, "agent/dev-town": {"helper": True, **here}}
     (part,) = parts(one, {"agent/ada": here, "left/bob": {}})["parts"]

@@ -1,13 +1,10 @@
 """The verifier trusts only keys. It detects any tampering and reports the height and the reason."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 
 import pytest
 from aiohttp import web
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.verification import Scope, print_verification_report
 from agentworld_client.audit.verifier import BundleStore, VerificationReport, Verifier
@@ -82,9 +79,7 @@ async def verify(
         return await verifier.verify(client, up_to=up_to)
 
 
-async def test_a_replay_lists_the_key_changes_with_their_heights_and_authors(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
-) -> None:
+async def test_a_replay_lists_the_key_changes_with_their_heights_and_authors(tmp_path, capsys):
     made = Chain()
     made.commit(register("ada"), register("eve"))
     made.commit(rekey("ada", "ada-2"))
@@ -112,9 +107,7 @@ async def test_a_replay_lists_the_key_changes_with_their_heights_and_authors(
 
 
 @pytest.mark.parametrize("forgery", ["old key accepted", "change without proof", "change without signature"])
-async def test_a_replay_rejects_a_forged_history_of_keys_that_all_validators_have_signed(
-    tmp_path: Path, forgery: str
-) -> None:
+async def test_a_replay_rejects_a_forged_history_of_keys_that_all_validators_have_signed(tmp_path, forgery):
     made = Chain()
     made.commit(register("ada"))
     made.commit(rekey("ada", "ada-2"))
@@ -137,7 +130,7 @@ async def test_a_replay_rejects_a_forged_history_of_keys_that_all_validators_hav
     assert raised.value.height == 3
 
 
-async def test_a_replay_rejects_one_forged_signature_among_actions_that_are_verified_ahead(tmp_path: Path) -> None:
+async def test_a_replay_rejects_one_forged_signature_among_actions_that_are_verified_ahead(tmp_path):
     made = Chain()
     made.commit(*(register(f"agent-{number}") for number in range(10)))
     moves = [action(f"agent-{number}", "agent.move", {"to": [1, 1]}, 1) for number in range(10)]
@@ -148,7 +141,7 @@ async def test_a_replay_rejects_one_forged_signature_among_actions_that_are_veri
     assert raised.value.height == 2
 
 
-async def test_valid_world_replays_to_its_state_root(chain: Chain, tmp_path: Path) -> None:
+async def test_valid_world_replays_to_its_state_root(chain, tmp_path):
     world = World(chain)
     report = await verify(world, tmp_path, trusted=genesis_hash(chain.genesis))
     assert (report.height, report.state_root, report.block_hash) == (
@@ -161,13 +154,13 @@ async def test_valid_world_replays_to_its_state_root(chain: Chain, tmp_path: Pat
     assert report.as_dict()["world_id"] == "aurora"
 
 
-async def test_world_without_blocks_is_valid(chain: Chain, tmp_path: Path) -> None:
+async def test_world_without_blocks_is_valid(chain, tmp_path):
     world = World(chain)
     world.bundles, world.head = [], None
     assert (await verify(world, tmp_path)).height == 0
 
 
-async def test_verification_resumes_from_the_store_and_fetches_only_new_blocks(chain: Chain, tmp_path: Path) -> None:
+async def test_verification_resumes_from_the_store_and_fetches_only_new_blocks(chain, tmp_path):
     world = World(chain)
     first = await verify(world, tmp_path, up_to=3)
     assert (first.height, first.fetched_blocks) == (3, 3)
@@ -177,7 +170,7 @@ async def test_verification_resumes_from_the_store_and_fetches_only_new_blocks(c
 
 
 @pytest.mark.parametrize("damage", ["garbage", "bit", "other", "empty"])
-async def test_damaged_store_is_repaired_by_fetching(chain: Chain, tmp_path: Path, damage: str) -> None:
+async def test_damaged_store_is_repaired_by_fetching(chain, tmp_path, damage):
     world = World(chain)
     await verify(world, tmp_path)
     path = files(tmp_path)[2]
@@ -192,7 +185,7 @@ async def test_damaged_store_is_repaired_by_fetching(chain: Chain, tmp_path: Pat
     assert path.read_bytes() == encode(chain.bundles[2])
 
 
-async def test_stored_blocks_of_another_world_are_ignored(chain: Chain, tmp_path: Path) -> None:
+async def test_stored_blocks_of_another_world_are_ignored(chain, tmp_path):
     other = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, block_interval_ms=7)))
     other.commit(register("eve"))
     store = BundleStore(tmp_path)
@@ -220,7 +213,7 @@ def tampered_blocks(chain: Chain) -> dict[str, BlockBundle]:
     }
 
 
-async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(chain: Chain, tmp_path: Path) -> None:
+async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(chain, tmp_path):
     world = World(chain)
     for part, bundle in tampered_blocks(chain).items():
         world.bundles[2] = bundle
@@ -231,9 +224,7 @@ async def test_tampered_block_is_reported_with_its_height_and_is_not_stored(chai
         assert len(files(tmp_path / part)) == 2, part
 
 
-async def test_head_that_differs_from_the_replay_is_rejected(
-    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_head_that_differs_from_the_replay_is_rejected(chain, tmp_path, text_snapshot):
     world = World(chain)
     for field in ("state_root", "block_hash"):
         world.head = dataclasses.replace(make_head(chain.bundles[-1]), **{field: "c" * 64})  # type: ignore[arg-type]
@@ -243,9 +234,7 @@ async def test_head_that_differs_from_the_replay_is_rejected(
         assert caught.value.height == HEIGHT
 
 
-async def test_announced_block_that_is_not_served_is_rejected(
-    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_announced_block_that_is_not_served_is_rejected(chain, tmp_path, text_snapshot):
     world = World(chain)
     world.bundles = world.bundles[:3]
     with pytest.raises(VerificationFailed) as caught:
@@ -257,17 +246,13 @@ async def test_announced_block_that_is_not_served_is_rejected(
         await verify(world, tmp_path)
 
 
-async def test_height_beyond_the_head_raises_not_available(
-    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_height_beyond_the_head_raises_not_available(chain, tmp_path, text_snapshot):
     with pytest.raises(NotAvailable) as caught:
         await verify(World(chain), tmp_path, up_to=6)
     assert str(caught.value) == text_snapshot
 
 
-async def test_untrusted_or_modified_genesis_is_rejected(
-    chain: Chain, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_untrusted_or_modified_genesis_is_rejected(chain, tmp_path, text_snapshot):
     with pytest.raises(VerificationFailed, match="d" * 64) as caught:
         await verify(World(chain), tmp_path, trusted="d" * 64)
     assert caught.value.height == 0
@@ -278,7 +263,7 @@ async def test_untrusted_or_modified_genesis_is_rejected(
     assert str(caught.value) == text_snapshot
 
 
-async def test_store_path_that_is_a_file_is_rejected(tmp_path: Path) -> None:
+async def test_store_path_that_is_a_file_is_rejected(tmp_path):
     path = tmp_path / "file"
     path.write_text("")
     with pytest.raises(InvalidField, match="store"):

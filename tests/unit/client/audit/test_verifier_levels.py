@@ -1,12 +1,9 @@
 """Verifying a range of heights with and without replay, and tracing a wrong result to the first affected action."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.checkpoint import snapshot_heights
 from agentworld_client.audit.verifier import VerificationReport, Verifier
@@ -31,7 +28,7 @@ async def verify(source: ChainSource, *, replay: bool = False, **options: Any) -
 
 
 @pytest.mark.parametrize("replay", [False, True])
-async def test_verification_reaches_the_same_head_with_and_without_replay(chain: Chain, replay: bool) -> None:
+async def test_verification_reaches_the_same_head_with_and_without_replay(chain, replay):
     report = await verify(ChainSource(chain), replay=replay)
     assert (report.height, report.from_height, report.replayed) == (HEIGHT, 1, replay)
     assert (report.state_root, report.block_hash) == (chain.state.state_root, chain.state.block_hash)
@@ -40,16 +37,14 @@ async def test_verification_reaches_the_same_head_with_and_without_replay(chain:
 
 @pytest.mark.parametrize("replay", [False, True])
 @pytest.mark.parametrize(("start", "first"), [(1, 1), (3, 1), (4, 4), (6, 4), (7, 7), (8, 7)])
-async def test_verification_starts_at_the_last_snapshot_before_the_start_height(
-    chain: Chain, replay: bool, start: int, first: int
-) -> None:
+async def test_verification_starts_at_the_last_snapshot_before_the_start_height(chain, replay, start, first):
     source = ChainSource(chain)
     report = await verify(source, replay=replay, start=start)
     assert (report.from_height, report.height, report.state_root) == (first, HEIGHT, chain.state.state_root)
     assert report.fetched_blocks == HEIGHT - first + 1
 
 
-async def test_verification_starts_earlier_if_the_snapshot_is_missing(chain: Chain) -> None:
+async def test_verification_starts_earlier_if_the_snapshot_is_missing(chain):
     source = ChainSource(chain)
     del source.blobs[chain.bundles[5].block.snapshot_ref or ""]
     assert (await verify(source, start=8)).from_height == 4
@@ -57,11 +52,11 @@ async def test_verification_starts_earlier_if_the_snapshot_is_missing(chain: Cha
     assert (await verify(source, start=8)).from_height == 1
 
 
-async def test_search_in_a_source_without_snapshots_takes_few_steps() -> None:
+async def test_search_in_a_source_without_snapshots_takes_few_steps():
     assert len([height async for height in snapshot_heights(object(), 30_000_000, interval=256)]) < 25
 
 
-async def test_corrupt_snapshot_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+async def test_corrupt_snapshot_is_rejected(chain, text_snapshot):
     source = ChainSource(chain)
     source.blobs[chain.bundles[5].block.snapshot_ref or ""] = b"garbage"
     with pytest.raises(VerificationFailed) as caught:
@@ -70,7 +65,7 @@ async def test_corrupt_snapshot_is_rejected(chain: Chain, text_snapshot: Snapsho
     assert caught.value.height == 6
 
 
-async def test_start_above_the_end_height_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+async def test_start_above_the_end_height_is_rejected(chain, text_snapshot):
     with pytest.raises(InvalidField) as caught:
         await verify(ChainSource(chain), start=5, up_to=4)
     assert str(caught.value) == text_snapshot
@@ -84,7 +79,7 @@ async def test_start_above_the_end_height_is_rejected(chain: Chain, text_snapsho
         ("certificate", "block_hash"), ("certificate", "votes"),
     ],
 )  # fmt: skip
-async def test_failure_names_the_height_object_and_field(chain: Chain, replay: bool, part: str, field: str) -> None:
+async def test_failure_names_the_height_object_and_field(chain, replay, part, field):
     source = ChainSource(chain)
     good = source.bundles[3]
     other = {"prev_block_hash": "1" * 64, "state_root": "1" * 64, "batch_id": "1" * 64, "block_hash": "1" * 64}
@@ -121,7 +116,7 @@ class TestWrongResults:
         assert (caught.value.height, caught.value.cause_code) == (HEIGHT + 1, "execution_mismatch")
         return caught.value
 
-    async def test_the_first_event_that_differs_names_its_action(self, chain: Chain) -> None:
+    async def test_the_first_event_that_differs_names_its_action(self, chain):
         events, _ = self.right(chain)
         wrong = dataclasses.replace(events[2], payload={**events[2].payload, "to": [0, 7]})  # type: ignore[dict-item]
         error = await self.failure(chain, event=wrong)
@@ -131,26 +126,24 @@ class TestWrongResults:
         assert str(error).endswith(str(error.difference))
         assert error.as_dict()["difference"]["executed"].startswith("{")  # type: ignore[index]
 
-    async def test_the_first_receipt_that_differs_names_its_action(self, chain: Chain) -> None:
+    async def test_the_first_receipt_that_differs_names_its_action(self, chain):
         _, receipts = self.right(chain)
         error = await self.failure(chain, receipt=dataclasses.replace(receipts[0], ok=False, code="mailbox_full"))
         assert (error.difference.what, error.difference.field, error.difference.position) == ("receipt", "ok", 0)
         assert (error.difference.stated, error.difference.executed) == (False, True)
         assert error.place == "block.receipts_root" or error.place == "block.event_root"
 
-    async def test_wrong_step_event_is_not_attributed_to_an_action(
-        self, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_wrong_step_event_is_not_attributed_to_an_action(self, chain, text_snapshot):
         events, _ = self.right(chain)
         error = await self.failure(chain, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
         assert (error.difference.action_id, error.difference.position) == ("", -1)
         assert str(error) == text_snapshot
 
-    async def test_wrong_state_root_alone_is_reported_without_a_difference(self, chain: Chain) -> None:
+    async def test_wrong_state_root_alone_is_reported_without_a_difference(self, chain):
         error = await self.failure(chain, state_root="1" * 64)
         assert (error.difference, error.place) == (None, "block.state_root")
 
-    async def test_wrong_result_with_a_missing_journal_is_reported_without_a_difference(self, chain: Chain) -> None:
+    async def test_wrong_result_with_a_missing_journal_is_reported_without_a_difference(self, chain):
         events, _ = self.right(chain)
         error = await self.failure(chain, serve=False, event=dataclasses.replace(events[0], payload={"time_ms": 1}))
         assert error.difference is None

@@ -1,7 +1,5 @@
 """The MCP server as third-party clients use it: schemas, guards, pauses, tokens and transcripts."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from contextlib import asynccontextmanager

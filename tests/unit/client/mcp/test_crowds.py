@@ -1,7 +1,5 @@
 """Many agents in an in-process world: a turn's work does not depend on their number, and no shortcut changes a text."""
 
-from __future__ import annotations
-
 import asyncio
 import cProfile
 import os

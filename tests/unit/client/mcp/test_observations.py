@@ -1,7 +1,5 @@
 """What a model is shown: only the data that the rules allow, all of it, and only the selected tools."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

@@ -1,7 +1,5 @@
 """The MCP server on an in-process world, tested through the official MCP client."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re

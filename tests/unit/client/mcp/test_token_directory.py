@@ -1,7 +1,5 @@
 """MCP tokens from a directory with one file per agent."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.mcp.token_directory import RELOAD_MS, TokenDirectory

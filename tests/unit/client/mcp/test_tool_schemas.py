@@ -1,7 +1,5 @@
 """Published tool schemas stay within the subset that model providers accept, and lose no payload."""
 
-from __future__ import annotations
-
 import json
 import random
 import re

@@ -1,7 +1,5 @@
 """Heights and times, as people type them."""
 
-from __future__ import annotations
-
 import datetime
 import time
 

@@ -1,7 +1,5 @@
 """A gateway that lacks the latest blocks is never read as if it had the whole history."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests of the key backup: encryption for its recipients, its format, and merging with older backups."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import sys
@@ -10,7 +8,6 @@ from typing import Any
 
 import pyrage
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_control.restore.key_backup import BackedUpKey, KeyBackup, seal, strip_to_manifest, unseal
 from agentworld_core.errors import InvalidField, NewerFormat, NotAvailable
@@ -42,7 +39,7 @@ def kept() -> KeyBackup:
     )
 
 
-def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup, text_snapshot: SnapshotAssertion) -> None:
+def test_only_a_recipient_can_decrypt_the_backup(kept, text_snapshot):
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert sealed.name.startswith("000000000000005-")
     found = unseal(base64.b64decode(sealed.data), f"# created: 2026\n{PERSON}\n")
@@ -61,7 +58,7 @@ def test_only_a_recipient_can_decrypt_the_backup(kept: KeyBackup, text_snapshot:
     assert str(caught.value) == text_snapshot
 
 
-def test_backup_is_encrypted_again_only_if_its_content_or_recipients_change(kept: KeyBackup) -> None:
+def test_backup_is_encrypted_again_only_if_its_content_or_recipients_change(kept):
     sealed = seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
     assert seal(kept, RECIPIENTS, before=sealed, now_ms=9) is sealed
     rotated = dataclasses.replace(kept, identities={})
@@ -70,18 +67,18 @@ def test_backup_is_encrypted_again_only_if_its_content_or_recipients_change(kept
     assert seal(kept, (), before=sealed, now_ms=9) == SealedKeys()
 
 
-def test_backup_in_a_newer_format_is_rejected(kept: KeyBackup) -> None:
+def test_backup_in_a_newer_format_is_rejected(kept):
     with pytest.raises(NewerFormat):
         KeyBackup.decode(kept.encode().replace(b'"format": 1', b'"format": 2'))
 
 
-def test_missing_pyrage_is_reported_with_the_install_command(kept: KeyBackup, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_pyrage_is_reported_with_the_install_command(kept, monkeypatch):
     monkeypatch.setitem(sys.modules, "pyrage", None)
     with pytest.raises(NotAvailable, match=r'pip install "\.\[node\]"'):
         seal(kept, RECIPIENTS, before=SealedKeys(), now_ms=5)
 
 
-def test_strip_to_manifest_removes_the_status_and_cluster_metadata() -> None:
+def test_strip_to_manifest_removes_the_status_and_cluster_metadata():
     stored = {
         "apiVersion": "agentworld.dev/v1alpha1",
         "kind": "World",
@@ -97,7 +94,7 @@ def test_strip_to_manifest_removes_the_status_and_cluster_metadata() -> None:
     }
 
 
-def test_missing_keys_are_taken_from_an_older_backup(kept: KeyBackup) -> None:
+def test_missing_keys_are_taken_from_an_older_backup(kept):
     member = Member(
         member_id="aurora-0",
         peer_id=peer_id_of(IDENTITY.public_key),

@@ -1,7 +1,5 @@
 """Tests for the verification of votes, proposals, commit certificates and equivocation evidence."""
 
-from __future__ import annotations
-
 import re
 from dataclasses import replace
 
@@ -10,7 +8,6 @@ import pytest
 from agentworld_core.consensus.certificates import build_certificate, check_certificate, verify_proposal, verify_vote
 from agentworld_core.consensus.equivocation import build_evidence, check_equivocation
 from agentworld_core.errors import (
-    AgentWorldError,
     HashMismatch,
     InvalidField,
     InvalidSignature,
@@ -33,7 +30,7 @@ def certificate(*names: str) -> CommitCertificate:
     return build_certificate(vote(name, R(1, 0), PRECOMMIT, BODY) for name in names)
 
 
-def test_valid_vote_proposal_and_certificate_are_accepted() -> None:
+def test_valid_vote_proposal_and_certificate_are_accepted():
     verify_vote(FOUR, VOTE)
     verify_proposal(FOUR, BODY)
     verify_proposal(FOUR, proposal("c", R(2, 1), of=BODY, since=R(1, 0)))
@@ -56,15 +53,13 @@ def test_valid_vote_proposal_and_certificate_are_accepted() -> None:
         ({"signature": b""}, InvalidSignature, "signature"),
     ],
 )
-def test_vote_with_any_changed_field_is_rejected(
-    change: dict[str, object], error: type[AgentWorldError], field: str
-) -> None:
+def test_vote_with_any_changed_field_is_rejected(change, error, field):
     with pytest.raises(error) as caught:
         verify_vote(FOUR, replace(VOTE, **change))  # type: ignore[arg-type]
     assert caught.value.field == field
 
 
-def test_revoked_key_is_valid_in_certificates_until_the_directory_lists_it() -> None:
+def test_revoked_key_is_valid_in_certificates_until_the_directory_lists_it():
     revoked = signer("a").key_id
     check_certificate(certificate("a", "b", "c"), FOUR)
     listed = successor(
@@ -95,12 +90,12 @@ def test_revoked_key_is_valid_in_certificates_until_the_directory_lists_it() -> 
         (replace(BODY, proposal=sign(BODY.proposal, signer("c"))), Unauthorized),
     ],
 )
-def test_proposal_that_does_not_match_its_block_round_or_signer_is_rejected(body, error: type[AgentWorldError]) -> None:
+def test_proposal_that_does_not_match_its_block_round_or_signer_is_rejected(body, error):
     with pytest.raises(error):
         verify_proposal(FOUR, body)
 
 
-def test_a_certificate_needs_a_quorum_of_distinct_members() -> None:
+def test_a_certificate_needs_a_quorum_of_distinct_members():
     with pytest.raises(Unauthorized) as caught:
         check_certificate(certificate("a", "b"), FOUR)
     assert caught.value.field == "votes"
@@ -111,13 +106,13 @@ def test_a_certificate_needs_a_quorum_of_distinct_members() -> None:
 
 
 @pytest.mark.parametrize("change", [{"height": 2}, {"term": 2}, {"attempt": 1}, {"block_hash": "a" * 64}])
-def test_certificate_with_any_changed_field_is_rejected(change: dict[str, object]) -> None:
+def test_certificate_with_any_changed_field_is_rejected(change):
     with pytest.raises(InvalidSignature) as caught:
         check_certificate(replace(certificate("a", "b", "c"), **change), FOUR)  # type: ignore[arg-type]
     assert caught.value.field == "votes[0].signature"
 
 
-def test_certificate_must_match_the_epoch_world_and_members_of_the_directory() -> None:
+def test_certificate_must_match_the_epoch_world_and_members_of_the_directory():
     good = certificate("a", "b", "c")
     with pytest.raises(StateMismatch):
         check_certificate(good, successor(FOUR, DirectoryChanges()))
@@ -128,7 +123,7 @@ def test_certificate_must_match_the_epoch_world_and_members_of_the_directory() -
     assert caught.value.field == "votes[0].validator_id"
 
 
-def test_certificate_is_built_only_from_precommits_of_one_round() -> None:
+def test_certificate_is_built_only_from_precommits_of_one_round():
     prevotes = [vote(name, R(1, 0), PREVOTE, BODY) for name in "abc"]
     with pytest.raises(InvalidField):
         build_certificate(prevotes)
@@ -138,7 +133,7 @@ def test_certificate_is_built_only_from_precommits_of_one_round() -> None:
         build_certificate([vote("a", R(1, 0), PRECOMMIT, BODY), vote("b", R(1, 1), PRECOMMIT, BODY)])
 
 
-def test_evidence_has_a_canonical_vote_order_and_verifies() -> None:
+def test_evidence_has_a_canonical_vote_order_and_verifies():
     other = vote("a", R(1, 0), PREVOTE, None)
     found = build_evidence(VOTE, other)
     assert found == build_evidence(other, VOTE)
@@ -151,18 +146,18 @@ def test_evidence_has_a_canonical_vote_order_and_verifies() -> None:
     "second",
     [VOTE, vote("a", R(1, 1), PREVOTE, None), vote("a", R(1, 0), PRECOMMIT, None), vote("b", R(1, 0), 1, None)],
 )
-def test_votes_that_do_not_conflict_are_rejected_as_evidence(second) -> None:
+def test_votes_that_do_not_conflict_are_rejected_as_evidence(second):
     with pytest.raises(StateMismatch):
         check_equivocation(build_evidence(VOTE, second), FOUR)
 
 
-def test_forged_evidence_is_rejected() -> None:
+def test_forged_evidence_is_rejected():
     forged = replace(VOTE, block_hash=None)
     with pytest.raises(InvalidSignature):
         check_equivocation(build_evidence(VOTE, forged), FOUR)
 
 
-def test_removed_member_cannot_vote_but_its_earlier_votes_stay_valid() -> None:
+def test_removed_member_cannot_vote_but_its_earlier_votes_stay_valid():
     three = successor(FOUR, DirectoryChanges(members=without_member(FOUR, "d")))
     with pytest.raises(StateMismatch) as caught:
         verify_vote(three, vote("d", R(1, 0), PREVOTE, BODY))
@@ -176,7 +171,7 @@ def test_removed_member_cannot_vote_but_its_earlier_votes_stay_valid() -> None:
         check_certificate(certificate("b", "c", "d"), three)
 
 
-def test_proposal_from_a_non_member_is_rejected() -> None:
+def test_proposal_from_a_non_member_is_rejected():
     with pytest.raises(Unauthorized) as caught:
         verify_proposal(FOUR, proposal("z", R(1, 0)))
     assert caught.value.field == "member_id"
@@ -186,9 +181,7 @@ def test_proposal_from_a_non_member_is_rejected() -> None:
     ("fault_model", "short", "enough"),
     [(BYZANTINE, ("a", "b"), ("a", "b", "d")), (CRASH, ("a", "d"), ("a", "b"))],
 )
-def test_certificate_one_weight_short_of_the_quorum_is_rejected(
-    fault_model: str, short: tuple[str, ...], enough: tuple[str, ...]
-) -> None:
+def test_certificate_one_weight_short_of_the_quorum_is_rejected(fault_model, short, enough):
     """With a total weight of 7, the quorum is 5 in the Byzantine fault model and 4 in the crash fault model."""
     weights = first_directory({"a": 2, "b": 2, "c": 2, "d": 1}, fault_model=fault_model)
     with pytest.raises(Unauthorized) as caught:

@@ -1,7 +1,5 @@
 """Tests for compact proposals, which omit their batch: fetching and serving the batches in bounded memory."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import random
@@ -44,11 +42,11 @@ def start_fetch(batches: OfferedBatches, peer_id: str, offer: ProposalOffer) -> 
 
 
 class TestCompactProposals:
-    def test_compact_proposal_with_its_batch_encodes_as_the_full_proposal(self) -> None:
+    def test_compact_proposal_with_its_batch_encodes_as_the_full_proposal(self):
         body = proposal("b", R(1, 0))
         assert encode_full_proposal(ProposalOffer(body.proposal, body.block, 0), encode(body.batch)) == encode(body)
 
-    def test_compact_proposal_with_a_different_block_is_rejected(self) -> None:
+    def test_compact_proposal_with_a_different_block_is_rejected(self):
         body = proposal("b", R(1, 0))
         verify_compact_proposal(FOUR, body.proposal, body.block)
         with pytest.raises(HashMismatch):
@@ -56,7 +54,7 @@ class TestCompactProposals:
                 FOUR, sign(dataclasses.replace(body.proposal, block_hash="a" * 64), signer("b")), body.block
             )
 
-    def test_batch_is_fetched_once_for_all_proposals_that_share_it(self) -> None:
+    def test_batch_is_fetched_once_for_all_proposals_that_share_it(self):
         batches = OfferedBatches()
         offer, data = compact_proposal()
         again = dataclasses.replace(offer, proposal=dataclasses.replace(offer.proposal, attempt=1))
@@ -72,7 +70,7 @@ class TestCompactProposals:
 
 
 class TestMemoryLimits:
-    def test_flooding_peer_evicts_only_its_own_fetches(self) -> None:
+    def test_flooding_peer_evicts_only_its_own_fetches(self):
         batches = OfferedBatches()
         honest, data = compact_proposal(1000)
         mine = start_fetch(batches, "pb", honest)
@@ -82,7 +80,7 @@ class TestMemoryLimits:
         assert given == list(range(20))[-FETCHES_PER_PEER:]
         assert batches.finish_fetch(mine, data) == [encode_full_proposal(honest, data)]
 
-    def test_only_the_newest_batches_of_each_proposer_are_served(self) -> None:
+    def test_only_the_newest_batches_of_each_proposer_are_served(self):
         batches = OfferedBatches()
         made = [compact_proposal(99, proposer="b"), *map(compact_proposal, range(5))]
         for offer, data in made:
@@ -90,7 +88,7 @@ class TestMemoryLimits:
         newest = made[-SERVED_PER_PROPOSER:]
         assert list(batches.served) == [offer.block.action_root for offer, _ in (made[0], *newest)]
 
-    def test_decided_height_cancels_fetches_and_is_served_until_the_next_decision(self) -> None:
+    def test_decided_height_cancels_fetches_and_is_served_until_the_next_decision(self):
         batches = OfferedBatches()
         offer, data = compact_proposal()
         later, next_data = compact_proposal(5, height=2)

@@ -1,7 +1,5 @@
 """Tests for detecting a validator that proposes two blocks in one round, in bounded memory."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -27,7 +25,7 @@ ONE, OTHER = proposal("b", R(1, 0), mark="one"), proposal("b", R(1, 0), mark="ot
 PROOF = build_evidence(ONE.proposal, OTHER.proposal)
 
 
-def test_conflicting_proposal_is_recorded_as_evidence_once() -> None:
+def test_conflicting_proposal_is_recorded_as_evidence_once():
     bench = Bench()
     assert not only(bench.propose(ONE), RecordEvidence)
     assert not only(bench.propose(ONE), RecordEvidence)
@@ -38,7 +36,7 @@ def test_conflicting_proposal_is_recorded_as_evidence_once() -> None:
     assert slot_of(PROOF.first) == (1, 1, 0, PROPOSING)
 
 
-def test_conflict_is_detected_out_of_turn_and_at_the_next_height() -> None:
+def test_conflict_is_detected_out_of_turn_and_at_the_next_height():
     bench = Bench()
     for height in (1, 2):
         bench.propose(proposal("d", R(9, 2), mark="one", height=height))
@@ -46,13 +44,13 @@ def test_conflict_is_detected_out_of_turn_and_at_the_next_height() -> None:
         assert [offender_of(item.evidence) for item in found] == ["d"]
 
 
-def test_reproposing_a_block_in_a_later_round_is_not_evidence() -> None:
+def test_reproposing_a_block_in_a_later_round_is_not_evidence():
     bench = Bench()
     bench.propose(ONE)
     assert not only(bench.propose(proposal("b", R(1, 1), since=R(1, 0), of=ONE)), RecordEvidence)
 
 
-def test_detector_memory_is_bounded_and_cleared_after_a_decision() -> None:
+def test_detector_memory_is_bounded_and_cleared_after_a_decision():
     offers = ProposalEquivocationDetector()
     for attempt in range(500):
         offers.note(dataclasses.replace(ONE.proposal, attempt=attempt))
@@ -64,7 +62,7 @@ def test_detector_memory_is_bounded_and_cleared_after_a_decision() -> None:
     assert (bench.engine._proposal_checker._seen, bench.engine._proposal_checker._reported) == ({}, {})
 
 
-def test_proposal_and_vote_evidence_are_stored_separately_and_round_trip() -> None:
+def test_proposal_and_vote_evidence_are_stored_separately_and_round_trip():
     votes = build_evidence(*(vote("b", R(1, 0), PREVOTE, value) for value in (ONE, None)))
     held = EvidenceSet([PROOF, votes])
     assert len(held) == 2
@@ -84,12 +82,12 @@ def test_proposal_and_vote_evidence_are_stored_separately_and_round_trip() -> No
         (Equivocation(PROOF.first, dataclasses.replace(PROOF.second, world_id="mars")), AgentWorldError),
     ],
 )
-def test_invalid_proposal_evidence_is_rejected(proof: Equivocation, kind: type[AgentWorldError]) -> None:
+def test_invalid_proposal_evidence_is_rejected(proof, kind):
     with pytest.raises(kind):
         check_equivocation(proof, FOUR)
 
 
-def test_evidence_can_contain_only_votes_and_proposals() -> None:
+def test_evidence_can_contain_only_votes_and_proposals():
     with pytest.raises(MalformedEncoding) as refused:
         encode(Equivocation(ONE, ONE))  # type: ignore[arg-type]
     assert refused.value.field == "first"

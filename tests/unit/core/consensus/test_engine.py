@@ -4,8 +4,6 @@ The engine is validator ``a``, and the test plays the other validators. By defau
 which makes it the leader.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -41,7 +39,7 @@ def sent_votes(effects: list) -> list[tuple[int, str | None]]:
     return [(item.vote.phase, item.vote.block_hash) for item in only(effects, BroadcastVote)]
 
 
-def test_valid_proposal_is_prevoted_precommitted_and_committed() -> None:
+def test_valid_proposal_is_prevoted_precommitted_and_committed():
     bench, body = Bench(), proposal("b", R(1, 0))
     block = body.proposal.block_hash
     assert sent_votes(bench.propose(body)) == [(PREVOTE, block)]
@@ -54,7 +52,7 @@ def test_valid_proposal_is_prevoted_precommitted_and_committed() -> None:
     assert [item.validator_id for item in commit.certificate.votes] == ["a", "b", "d"]
 
 
-def test_block_is_committed_when_the_votes_arrive_before_the_proposal() -> None:
+def test_block_is_committed_when_the_votes_arrive_before_the_proposal():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.hear(*(vote(name, R(1, 0), phase, body) for phase in (PRECOMMIT, PREVOTE) for name in "bcd"))
     assert not only(bench.effects, Commit)
@@ -62,7 +60,7 @@ def test_block_is_committed_when_the_votes_arrive_before_the_proposal() -> None:
     assert only(bench.propose(body), Commit)
 
 
-def test_vote_is_broadcast_only_after_it_is_persisted() -> None:
+def test_vote_is_broadcast_only_after_it_is_persisted():
     bench = Bench(auto=False)
     body = proposal("b", R(1, 0))
     assert only(bench.propose(body), ValidateProposal)
@@ -72,7 +70,7 @@ def test_vote_is_broadcast_only_after_it_is_persisted() -> None:
     assert only(bench.give(VoteDurable(signed)), BroadcastVote) == [BroadcastVote(signed)]
 
 
-def test_precommit_is_persisted_with_the_locked_block_and_its_prevotes() -> None:
+def test_precommit_is_persisted_with_the_locked_block_and_its_prevotes():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     persist = only(bench.hear(vote("b", R(1, 0), PREVOTE, body), vote("c", R(1, 0), PREVOTE, body)), PersistVote)[-1]
@@ -81,12 +79,12 @@ def test_precommit_is_persisted_with_the_locked_block_and_its_prevotes() -> None
     assert bench.disk_votes[0][1] is None
 
 
-def test_invalid_block_gets_a_nil_prevote() -> None:
+def test_invalid_block_gets_a_nil_prevote():
     bench = Bench(valid=lambda _: False)
     assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == [(PREVOTE, None)]
 
 
-def test_missing_proposal_leads_to_nil_votes_and_the_next_attempt() -> None:
+def test_missing_proposal_leads_to_nil_votes_and_the_next_attempt():
     bench = Bench()
     assert sent_votes(bench.fire("propose")) == [(PREVOTE, None)]
     assert sent_votes(bench.hear(vote("c", R(1, 0), PREVOTE, None))) == []
@@ -97,14 +95,14 @@ def test_missing_proposal_leads_to_nil_votes_and_the_next_attempt() -> None:
     assert bench.engine.round == R(1, 1)
 
 
-def test_split_prevotes_time_out_with_a_nil_precommit() -> None:
+def test_split_prevotes_time_out_with_a_nil_precommit():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("c", R(1, 0), PREVOTE, None), vote("d", R(1, 0), PREVOTE, None))
     assert sent_votes(bench.fire("prevote")) == [(PRECOMMIT, None)]
 
 
-def test_timeouts_grow_with_the_attempt() -> None:
+def test_timeouts_grow_with_the_attempt():
     bench = Bench()
     delays = []
     for attempt in range(3):
@@ -116,7 +114,7 @@ def test_timeouts_grow_with_the_attempt() -> None:
     assert delays == sorted(set(delays))
 
 
-def test_leader_builds_persists_and_broadcasts_its_proposal() -> None:
+def test_leader_builds_persists_and_broadcasts_its_proposal():
     bench = Bench(holder="a")
     kinds = [type(effect) for effect in bench.effects]
     assert kinds.index(BuildBlock) < kinds.index(PersistProposal) < kinds.index(BroadcastProposal)
@@ -125,28 +123,28 @@ def test_leader_builds_persists_and_broadcasts_its_proposal() -> None:
     assert not only(bench.effects, ValidateProposal)
 
 
-def test_block_built_after_a_term_change_is_not_proposed() -> None:
+def test_block_built_after_a_term_change_is_not_proposed():
     bench = Bench(holder="a", auto=False)
     assert only(bench.effects, BuildBlock)
     bench.give(LeaseObserved(2, "b"))
     assert not only(bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0)))), PersistProposal)
 
 
-def test_leader_builds_no_block_while_its_lease_has_lapsed() -> None:
+def test_leader_builds_no_block_while_its_lease_has_lapsed():
     bench = Bench(holder="a", work=False)
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(WorkPending(True)), BuildBlock)
     assert only(bench.give(LeaseObserved(1, "a")), BuildBlock)
 
 
-def test_a_build_skipped_during_a_lapse_of_the_lease_is_requested_again() -> None:
+def test_a_build_skipped_during_a_lapse_of_the_lease_is_requested_again():
     bench = Bench(holder="a", auto=False)
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(BlockBuilt(1, R(1, 0), None)), BuildBlock)
     assert only(bench.give(LeaseObserved(1, "a")), BuildBlock) == [BuildBlock(1, R(1, 0))]
 
 
-def test_a_block_finished_during_a_lapse_of_the_lease_is_proposed_after_the_renewal() -> None:
+def test_a_block_finished_during_a_lapse_of_the_lease_is_proposed_after_the_renewal():
     bench, made = Bench(holder="a", auto=False), make_block("a", R(1, 0))
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(BlockBuilt(1, R(1, 0), made)), PersistProposal)
@@ -155,14 +153,14 @@ def test_a_block_finished_during_a_lapse_of_the_lease_is_proposed_after_the_rene
     assert not only(effects, BuildBlock)
 
 
-def test_a_lapse_of_the_lease_does_not_repeat_a_running_build() -> None:
+def test_a_lapse_of_the_lease_does_not_repeat_a_running_build():
     bench = Bench(holder="a", auto=False)
     bench.give(LeaseObserved(1, None))
     assert not only(bench.give(LeaseObserved(1, "a")), BuildBlock)
     assert only(bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0)))), PersistProposal)
 
 
-def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_next_term() -> None:
+def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_next_term():
     bench = Bench(holder="a", auto=False)
     bench.give(LeaseObserved(1, None))
     bench.give(BlockBuilt(1, R(1, 0), make_block("a", R(1, 0))))
@@ -171,27 +169,27 @@ def test_a_block_finished_during_a_lapse_of_the_lease_is_not_proposed_in_the_nex
     assert not only(effects, PersistProposal)
 
 
-def test_proposal_from_a_validator_other_than_the_leader_is_ignored() -> None:
+def test_proposal_from_a_validator_other_than_the_leader_is_ignored():
     bench = Bench()
     assert sent_votes(bench.propose(proposal("c", R(1, 0)))) == []
     assert sent_votes(bench.propose(proposal("b", R(1, 0)))) != []
 
 
-def test_latest_lease_observation_determines_the_leader_of_a_term() -> None:
+def test_latest_lease_observation_determines_the_leader_of_a_term():
     bench = Bench()
     bench.give(LeaseObserved(1, "c"))
     assert sent_votes(bench.propose(proposal("b", R(1, 0)))) == []
     assert sent_votes(bench.propose(proposal("c", R(1, 0)))) != []
 
 
-def test_proposal_for_an_unknown_term_waits_until_the_lease_is_observed() -> None:
+def test_proposal_for_an_unknown_term_waits_until_the_lease_is_observed():
     bench, body = Bench(), proposal("c", R(2, 0))
     assert sent_votes(bench.propose(body)) == []
     assert sent_votes(bench.give(LeaseObserved(2, "c"))) == [(PREVOTE, body.proposal.block_hash)]
     assert bench.engine.round == R(2, 0)
 
 
-def test_f_plus_1_prevotes_validate_a_leader_whose_lease_was_not_observed() -> None:
+def test_f_plus_1_prevotes_validate_a_leader_whose_lease_was_not_observed():
     bench, body = Bench(), proposal("c", R(2, 0))
     bench.propose(body)
     bench.hear(vote("c", R(2, 0), PREVOTE, body))
@@ -199,7 +197,7 @@ def test_f_plus_1_prevotes_validate_a_leader_whose_lease_was_not_observed() -> N
     assert sent_votes(bench.hear(vote("d", R(2, 0), PREVOTE, body)))[0] == (PREVOTE, body.proposal.block_hash)
 
 
-def test_blocks_from_terms_below_the_parent_block_get_no_vote() -> None:
+def test_blocks_from_terms_below_the_parent_block_get_no_vote():
     bench = Bench(parent_round=R(3, 0), holder="b")
     assert bench.engine.round == R(3, 0)
     assert bench.engine.highest_term == 3
@@ -211,7 +209,7 @@ def test_blocks_from_terms_below_the_parent_block_get_no_vote() -> None:
     assert sent_votes(bench.propose(again)) == []
 
 
-def test_lock_rejects_other_blocks_until_a_later_prevote_quorum() -> None:
+def test_lock_rejects_other_blocks_until_a_later_prevote_quorum():
     bench = Bench()
     first = bench.lock()
     bench.give(LeaseObserved(2, "c"))
@@ -223,7 +221,7 @@ def test_lock_rejects_other_blocks_until_a_later_prevote_quorum() -> None:
     assert sent_votes(bench.propose(proposal("d", R(3, 0), of=first, since=R(1, 0)))) == [(PREVOTE, None)]
 
 
-def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
+def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum():
     bench = Bench()
     bench.lock()
     bench.give(LeaseObserved(2, "c"))
@@ -235,7 +233,7 @@ def test_lock_is_released_by_a_reproposal_with_a_later_prevote_quorum() -> None:
     assert sent_votes(bench.hear(*votes)) == [(PREVOTE, other.proposal.block_hash)]
 
 
-def test_leader_reproposes_a_block_that_a_quorum_prevoted() -> None:
+def test_leader_reproposes_a_block_that_a_quorum_prevoted():
     bench = Bench()
     first = bench.lock()
     sent = only(bench.give(LeaseObserved(2, "a")), BroadcastProposal)[0].body
@@ -244,7 +242,7 @@ def test_leader_reproposes_a_block_that_a_quorum_prevoted() -> None:
     assert not only(bench.effects, BuildBlock)
 
 
-def test_f_plus_1_votes_in_later_rounds_advance_the_round() -> None:
+def test_f_plus_1_votes_in_later_rounds_advance_the_round():
     bench = Bench()
     bench.hear(vote("b", R(1, 5), PREVOTE, None))
     assert bench.engine.round == R(1, 0)
@@ -252,7 +250,7 @@ def test_f_plus_1_votes_in_later_rounds_advance_the_round() -> None:
     assert bench.engine.round == R(1, 4)
 
 
-def test_precommit_quorum_from_an_earlier_round_commits_the_block() -> None:
+def test_precommit_quorum_from_an_earlier_round_commits_the_block():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.give(LeaseObserved(2, "c"))
@@ -260,7 +258,7 @@ def test_precommit_quorum_from_an_earlier_round_commits_the_block() -> None:
     assert commit[0].certificate.term == 1
 
 
-def test_double_vote_is_recorded_as_evidence_once() -> None:
+def test_double_vote_is_recorded_as_evidence_once():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.hear(vote("d", R(1, 0), PREVOTE, None))
     found = only(bench.hear(vote("d", R(1, 0), PREVOTE, body)), RecordEvidence)
@@ -269,7 +267,7 @@ def test_double_vote_is_recorded_as_evidence_once() -> None:
     assert not only(bench.hear(vote("d", R(1, 0), PREVOTE, "e" * 64)), RecordEvidence)
 
 
-def test_flood_of_double_votes_records_one_proof_in_bounded_memory() -> None:
+def test_flood_of_double_votes_records_one_proof_in_bounded_memory():
     bench = Bench()
     found = [
         effect
@@ -282,7 +280,7 @@ def test_flood_of_double_votes_records_one_proof_in_bounded_memory() -> None:
     assert len(voting.book._reported) == 1
 
 
-def test_flood_of_votes_under_our_own_key_uses_bounded_memory() -> None:
+def test_flood_of_votes_under_our_own_key_uses_bounded_memory():
     """Our key was stolen. The engine remembers votes under it so as not to contradict them, but only up to a limit."""
     bench = Bench()
     for attempt in range(1, 1000):
@@ -291,7 +289,7 @@ def test_flood_of_votes_under_our_own_key_uses_bounded_memory() -> None:
     assert len(voting.own.votes) <= MAX_OWN_VOTES
 
 
-def test_double_voting_validator_cannot_hide_a_quorum() -> None:
+def test_double_voting_validator_cannot_hide_a_quorum():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(vote("d", R(1, 0), PREVOTE, "e" * 64), vote("d", R(1, 0), PREVOTE, None))
@@ -299,7 +297,7 @@ def test_double_voting_validator_cannot_hide_a_quorum() -> None:
     assert sent_votes(bench.hear(vote("d", R(1, 0), PREVOTE, body))) == [(PRECOMMIT, body.proposal.block_hash)]
 
 
-def test_validator_does_not_contradict_its_own_vote_received_from_a_peer() -> None:
+def test_validator_does_not_contradict_its_own_vote_received_from_a_peer():
     bench, body = Bench(), proposal("b", R(1, 0))
     (forgotten,) = only(bench.hear(vote("a", R(1, 0), PREVOTE, "e" * 64)), OwnVoteHeard)
     assert forgotten.vote.block_hash == "e" * 64
@@ -308,7 +306,7 @@ def test_validator_does_not_contradict_its_own_vote_received_from_a_peer() -> No
     assert not only(bench.fire("propose") if any(n.startswith("propose") for n in bench.timers) else [], PersistVote)
 
 
-def test_votes_with_a_wrong_validator_world_epoch_key_or_phase_are_ignored() -> None:
+def test_votes_with_a_wrong_validator_world_epoch_key_or_phase_are_ignored():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     good = vote("c", R(1, 0), PREVOTE, body)
@@ -324,7 +322,7 @@ def test_votes_with_a_wrong_validator_world_epoch_key_or_phase_are_ignored() -> 
     assert (PRECOMMIT, body.proposal.block_hash) in sent_votes(bench.hear(good))
 
 
-def test_messages_for_the_next_height_are_buffered_until_it_starts() -> None:
+def test_messages_for_the_next_height_are_buffered_until_it_starts():
     bench, body = Bench(), proposal("b", R(1, 0), height=2)
     bench.propose(body)
     bench.hear(*(vote(name, R(1, 0), PREVOTE, body, height=2) for name in "bc"))
@@ -333,7 +331,7 @@ def test_messages_for_the_next_height_are_buffered_until_it_starts() -> None:
     assert sent_votes(bench.effects) == [(PREVOTE, body.proposal.block_hash), (PRECOMMIT, body.proposal.block_hash)]
 
 
-def test_sync_is_requested_when_f_plus_1_validators_are_ahead() -> None:
+def test_sync_is_requested_when_f_plus_1_validators_are_ahead():
     bench = Bench()
     assert not only(bench.hear(vote("b", R(1, 0), PREVOTE, None, height=9)), RequestSync)
     asked = only(bench.hear(vote("c", R(1, 0), PREVOTE, None, height=5)), RequestSync)
@@ -341,7 +339,7 @@ def test_sync_is_requested_when_f_plus_1_validators_are_ahead() -> None:
     assert not only(bench.hear(vote("c", R(1, 0), PRECOMMIT, None, height=5)), RequestSync)
 
 
-def test_a_single_validator_decides_alone() -> None:
+def test_a_single_validator_decides_alone():
     one = first_directory({"a": 1})
     bench = Bench(directory=one, holder="a")
     commit = only(bench.effects, Commit)
@@ -349,7 +347,7 @@ def test_a_single_validator_decides_alone() -> None:
     check_certificate(commit[0].certificate, one)
 
 
-def test_quorum_is_counted_by_weight() -> None:
+def test_quorum_is_counted_by_weight():
     heavy = first_directory({"a": 1, "b": 5, "c": 1, "d": 1})
     bench, body = Bench(directory=heavy), proposal("b", R(1, 0))
     bench.propose(body)
@@ -358,14 +356,14 @@ def test_quorum_is_counted_by_weight() -> None:
 
 
 @pytest.mark.parametrize("own", [None, "z"])
-def test_non_member_commits_the_block_without_voting(own: str | None) -> None:
+def test_non_member_commits_the_block_without_voting(own):
     bench, body = Bench(own=own), proposal("b", R(1, 0))
     bench.propose(body)
     bench.hear(*(vote(name, R(1, 0), phase, body) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
     assert [type(effect) for effect in bench.effects] == [Commit]
 
 
-def test_proposer_rotates_in_leaseless_mode() -> None:
+def test_proposer_rotates_in_leaseless_mode():
     bench = Bench(leaseless=True)
     assert bench.engine.round == R(0, 0)
     expected = FOUR.members[1].member_id
@@ -378,7 +376,7 @@ def test_proposer_rotates_in_leaseless_mode() -> None:
     assert only(bench.effects[first:], BuildBlock) == [BuildBlock(4, R(0, 0))]
 
 
-def test_stored_votes_stay_bounded_when_one_validator_floods() -> None:
+def test_stored_votes_stay_bounded_when_one_validator_floods():
     bench = Bench(work=False)
     for attempt in range(1, 400):
         bench.give(VoteReceived(vote("d", R(1, attempt), PREVOTE, None)))

@@ -1,7 +1,5 @@
 """Tests for evidence of double voting: the bounded evidence set, and self-contained evidence files."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -50,7 +48,7 @@ def proof(
 
 
 class TestEvidenceSet:
-    def test_set_keeps_one_proof_per_slot_and_a_limited_number_per_validator(self) -> None:
+    def test_set_keeps_one_proof_per_slot_and_a_limited_number_per_validator(self):
         held = EvidenceSet([proof()])
         assert held.add(proof()) is False
         other = dataclasses.replace(proof(), second=dataclasses.replace(proof().second, block_hash="c" * 64))
@@ -60,12 +58,12 @@ class TestEvidenceSet:
         assert len(held) == MAX_PROOFS_PER_VALIDATOR
         assert held.add(proof("v2")), "one cheat leaves room for another"
 
-    def test_total_number_of_proofs_is_bounded(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_total_number_of_proofs_is_bounded(self, monkeypatch):
         monkeypatch.setattr(evidence_module, "MAX_EVIDENCE", 2)
         held = EvidenceSet(proof(name) for name in ("v0", "v1", "v2"))
         assert len(held) == 2
 
-    def test_sets_with_different_proofs_for_the_same_slot_converge(self) -> None:
+    def test_sets_with_different_proofs_for_the_same_slot_converge(self):
         third = dataclasses.replace(proof(), second=dataclasses.replace(proof().second, block_hash="c" * 64))
         one, two = EvidenceSet([proof(), proof("v2")]), EvidenceSet([third])
         assert one.hash != two.hash, "one lacks what the other has"
@@ -73,18 +71,18 @@ class TestEvidenceSet:
         assert not any(one.would_add(item) for _, item in two.items())
         assert one.hash == two.hash
 
-    def test_sets_hash_the_same_once_a_validator_has_the_maximum_number_of_proofs(self) -> None:
+    def test_sets_hash_the_same_once_a_validator_has_the_maximum_number_of_proofs(self):
         one = EvidenceSet(proof(height=height) for height in range(1, MAX_PROOFS_PER_VALIDATOR + 1))
         two = EvidenceSet(proof(height=height) for height in range(101, MAX_PROOFS_PER_VALIDATOR + 100))
         assert one.hash != two.hash
         two.add(proof(height=1))
         assert one.hash == two.hash
 
-    def test_all_full_sets_hash_the_same(self, monkeypatch: pytest.MonkeyPatch) -> None:
+    def test_all_full_sets_hash_the_same(self, monkeypatch):
         monkeypatch.setattr(evidence_module, "MAX_EVIDENCE", 2)
         assert EvidenceSet([proof(), proof("v2")]).hash == EvidenceSet([proof("v0"), proof("v2")]).hash
 
-    def test_set_is_independent_of_insertion_order_and_finds_proofs_by_id(self) -> None:
+    def test_set_is_independent_of_insertion_order_and_finds_proofs_by_id(self):
         one, two = EvidenceSet([proof(), proof("v2")]), EvidenceSet([proof("v2"), proof()])
         assert one.as_message("aurora") == two.as_message("aurora")
         assert one.hash == two.hash != EvidenceSet([proof()]).hash
@@ -94,12 +92,12 @@ class TestEvidenceSet:
 
 
 class TestEvidenceFile:
-    def test_evidence_file_verifies_against_the_genesis(self) -> None:
+    def test_evidence_file_verifies_against_the_genesis(self):
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         assert check_evidence_file(decode(EvidenceFile, encode(file))) == GENESIS.directory
         assert check_evidence_file(file, trusted_genesis=genesis_hash(GENESIS)) == GENESIS.directory
 
-    def test_later_epoch_is_verified_through_the_chain_of_directories(self) -> None:
+    def test_later_epoch_is_verified_through_the_chain_of_directories(self):
         file = EvidenceFile(genesis=GENESIS, directories=(SECOND,), evidence=proof(directory=SECOND))
         assert check_evidence_file(file) == SECOND
 
@@ -131,14 +129,12 @@ class TestEvidenceFile:
             ),
         ],
     )  # fmt: skip
-    def test_invalid_evidence_file_is_rejected_with_its_field(
-        self, file: EvidenceFile, kind: type[AgentWorldError], field: str
-    ) -> None:
+    def test_invalid_evidence_file_is_rejected_with_its_field(self, file, kind, field):
         with pytest.raises(kind) as refused:
             check_evidence_file(file)
         assert refused.value.field == field
 
-    def test_file_whose_genesis_is_not_the_trusted_one_is_rejected(self) -> None:
+    def test_file_whose_genesis_is_not_the_trusted_one_is_rejected(self):
         file = EvidenceFile(genesis=GENESIS, directories=(), evidence=proof())
         with pytest.raises(HashMismatch):
             check_evidence_file(file, trusted_genesis="0" * 64)

@@ -1,7 +1,5 @@
 """Tests for equivocation checks on votes for decided heights, for duplicate votes, and for timeout backoff."""
 
-from __future__ import annotations
-
 from agentworld_core.consensus.equivocation import check_equivocation
 from agentworld_core.consensus.equivocation import offender_of as culprit
 from agentworld_core.consensus.events import (
@@ -38,14 +36,14 @@ def accused(effects: list) -> list[str]:
 
 
 class TestDecidedHeights:
-    def test_late_vote_that_conflicts_with_a_counted_vote_is_evidence(self) -> None:
+    def test_late_vote_that_conflicts_with_a_counted_vote_is_evidence(self):
         bench = Bench()
         decide_height(bench)
         assert accused(bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))) == ["c"]
         assert accused(bench.hear(vote("c", R(1, 0), PREVOTE, None))) == [], "one proof at a height is enough"
         assert accused(bench.hear(vote("b", R(1, 0), PREVOTE, None))) == ["b"]
 
-    def test_late_vote_without_a_conflict_is_skipped_before_verification(self) -> None:
+    def test_late_vote_without_a_conflict_is_skipped_before_verification(self):
         bench = Bench()
         certificate = decide_height(bench)
         for late in (
@@ -58,18 +56,18 @@ class TestDecidedHeights:
             assert bench.hear(late) == []
         assert bench.engine.should_process_vote(vote("c", R(1, 0), PRECOMMIT, OTHER))
 
-    def test_certificate_votes_are_checked_against_received_votes(self) -> None:
+    def test_certificate_votes_are_checked_against_received_votes(self):
         bench = Bench()
         bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))
         certificate = decide_height(Bench())
         assert accused(bench.give(HeightStarted(2, FOUR, R(1, 0), certificate))) == ["c"]
 
-    def test_late_vote_that_conflicts_only_with_a_certificate_is_evidence(self) -> None:
+    def test_late_vote_that_conflicts_only_with_a_certificate_is_evidence(self):
         bench = Bench()
         bench.give(HeightStarted(2, FOUR, R(1, 0), decide_height(Bench())))
         assert accused(bench.hear(vote("c", R(1, 0), PRECOMMIT, OTHER))) == ["c"]
 
-    def test_votes_are_kept_for_a_limited_number_of_heights_in_bounded_memory(self) -> None:
+    def test_votes_are_kept_for_a_limited_number_of_heights_in_bounded_memory(self):
         bench = Bench()
         for height in range(1, HEIGHTS_KEPT + 2):
             decide_height(bench, height)
@@ -83,7 +81,7 @@ class TestDecidedHeights:
 
 
 class TestDuplicateVotes:
-    def test_counted_vote_is_not_processed_again(self) -> None:
+    def test_counted_vote_is_not_processed_again(self):
         bench, heard = Bench(), vote("c", R(1, 0), PREVOTE, OTHER)
         assert bench.engine.should_process_vote(heard)
         bench.hear(heard)
@@ -100,25 +98,25 @@ class TestTimeoutBackoff:
         """Return the delay of the first propose timer that the effects set, in milliseconds."""
         return next(item.delay_ms for item in only(effects, SetTimer) if item.name.startswith("propose:"))
 
-    def test_timeouts_keep_growing_when_the_leader_changes(self) -> None:
+    def test_timeouts_keep_growing_when_the_leader_changes(self):
         bench, timeouts = Bench(), Timeouts()
         assert self.wait(bench.effects) == timeouts.propose(0)
         for term in range(2, 6):
             assert self.wait(bench.give(LeaseObserved(term, "b" if term % 2 else "c"))) == timeouts.propose(term - 1)
 
-    def test_attempts_in_an_earlier_term_increase_the_timeout(self) -> None:
+    def test_attempts_in_an_earlier_term_increase_the_timeout(self):
         bench, timeouts = Bench(), Timeouts()
         bench.hear(*(vote(name, R(1, 4), PREVOTE, None) for name in "cd"))
         assert self.wait(bench.give(LeaseObserved(2, "c"))) == timeouts.propose(5)
 
-    def test_idle_terms_do_not_increase_the_timeout(self) -> None:
+    def test_idle_terms_do_not_increase_the_timeout(self):
         bench, timeouts = Bench(work=False), Timeouts()
         for term in range(2, 6):
             bench.give(LeaseObserved(term, "b"))
         bench.hear(*(vote(name, R(5, 0), PREVOTE, None) for name in "cd"))
         assert self.wait(bench.effects) == timeouts.propose(0)
 
-    def test_new_height_resets_the_timeout(self) -> None:
+    def test_new_height_resets_the_timeout(self):
         bench, timeouts = Bench(), Timeouts()
         bench.give(LeaseObserved(2, "c"))
         bench.give(LeaseObserved(3, "b"))

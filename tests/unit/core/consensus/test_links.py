@@ -1,7 +1,5 @@
 """Consensus adapts to its links: absent proposers, long round trips and congestion."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.consensus.events import BuildBlock, CancelTimer, Commit, LinksObserved, WorkPending
@@ -36,14 +34,14 @@ def delays(bench: Bench, kind: str) -> list[int]:
 
 
 class TestAbsentProposer:
-    def test_its_round_ends_without_a_timeout(self) -> None:
+    def test_its_round_ends_without_a_timeout(self):
         bench = without("b", own="c")
         assert sent_votes(bench.fire("absent")) == [(PREVOTE, None), (PRECOMMIT, None)]
         bench.hear(vote("a", R(0, 0), PRECOMMIT, None), vote("d", R(0, 0), PRECOMMIT, None))
         assert delays(bench, "precommit") == [0]
         assert only(bench.fire("precommit"), BuildBlock) == [BuildBlock(1, R(0, 1))]
 
-    def test_its_block_is_still_decided_if_only_this_validator_took_it_for_absent(self) -> None:
+    def test_its_block_is_still_decided_if_only_this_validator_took_it_for_absent(self):
         bench, body = without("b"), proposal("b", R(0, 0))
         bench.fire("absent")
         bench.hear(vote("b", R(0, 0), PRECOMMIT, body), vote("c", R(0, 0), PRECOMMIT, body))
@@ -51,17 +49,17 @@ class TestAbsentProposer:
         bench.propose(body)
         assert only(bench.hear(vote("d", R(0, 0), PRECOMMIT, body)), Commit)
 
-    def test_work_that_the_last_block_has_finished_starts_no_round(self) -> None:
+    def test_work_that_the_last_block_has_finished_starts_no_round(self):
         assert CancelTimer("absent:1:0.0") in without("b").give(WorkPending(False))
 
-    def test_a_message_of_the_proposer_restores_its_turn(self) -> None:
+    def test_a_message_of_the_proposer_restores_its_turn(self):
         assert CancelTimer("absent:1:0.0") in without("b").hear(vote("b", R(0, 0), PREVOTE, "a" * 64))
 
-    def test_a_present_proposer_and_the_leader_are_awaited(self) -> None:
+    def test_a_present_proposer_and_the_leader_are_awaited(self):
         assert not delays(without("c"), "absent")
         assert not delays(without("b", leaseless=False), "absent")
 
-    def test_every_proposer_is_awaited_after_one_rotation(self) -> None:
+    def test_every_proposer_is_awaited_after_one_rotation(self):
         bench = without("b", "c", "d")
         bench.timers.clear()
         bench.hear(vote("c", R(0, 4), PREVOTE, None), vote("d", R(0, 4), PREVOTE, None))
@@ -82,9 +80,7 @@ class TestRoundTrips:
         ],
         ids=["unknown or recovered", "all distant", "slow proposer", "one other lies", "the proposer lies"],
     )
-    def test_timeouts_follow_the_proposer_and_a_quorum(
-        self, round_trips: dict[str, int], propose_ms: int, vote_ms: int
-    ) -> None:
+    def test_timeouts_follow_the_proposer_and_a_quorum(self, round_trips, propose_ms, vote_ms):
         bench = Bench(work=False)
         bench.give(LinksObserved(round_trips_ms=dict.fromkeys("abcd", 4000)))
         bench.give(LinksObserved(round_trips_ms={"a": 0, **round_trips}))
@@ -92,14 +88,14 @@ class TestRoundTrips:
         bench.hear(*(vote(name, R(1, 0), PRECOMMIT, None) for name in "bcd"))
         assert (delays(bench, "propose"), delays(bench, "precommit")) == ([propose_ms], [vote_ms])
 
-    def test_the_value_of_a_quorum_counts_weights(self) -> None:
+    def test_the_value_of_a_quorum_counts_weights(self):
         values = {"a": 0, "b": 10, "c": 20, "d": 30, "stranger": 1}
         assert value_of_quorum(FOUR, values) == 20
         assert value_of_quorum(first_directory({"a": 1, "b": 1, "c": 1, "d": 5}), values) == 30
         assert value_of_quorum(FOUR, {"a": 0, "b": 10}) == 10
 
 
-def test_a_large_preview_is_sent_only_if_the_execution_outlasts_the_shortest_recent_round_trip() -> None:
+def test_a_large_preview_is_sent_only_if_the_execution_outlasts_the_shortest_recent_round_trip():
     gate = PreviewGate()
     gate.note_round_trip(0, 1)
     gate.note_round_trip(SHORTEST_LIFETIME_MS - 1, 250)  # a busy CPU
@@ -122,26 +118,26 @@ class TestTransferSizer:
         sizer.note_finished(0)
         return sizer.limit(0)
 
-    def test_blocks_shrink_to_what_congested_links_deliver_in_time(self) -> None:
+    def test_blocks_shrink_to_what_congested_links_deliver_in_time(self):
         sizer = TransferSizer(max_bytes=FULL)
         assert self.send(sizer, FULL, took_ms=4 * TARGET_MS, is_congested=True) == FULL // 4
         assert self.send(sizer, FULL // 4, took_ms=TARGET_MS, is_congested=True) == FULL // 4
         assert self.send(sizer, FULL // 4, took_ms=100 * TARGET_MS, is_congested=True) == MIN_BLOCK_BYTES
 
-    def test_a_slow_block_on_free_links_changes_nothing(self) -> None:
+    def test_a_slow_block_on_free_links_changes_nothing(self):
         sizer = TransferSizer(max_bytes=FULL)
         sizer.note_congestion()  # before the proposal
         assert self.send(sizer, FULL, took_ms=10 * TARGET_MS, is_congested=False) == FULL
         assert not sizer.is_limited(0)
 
-    def test_the_limit_recovers_with_full_blocks_but_not_with_small_ones(self) -> None:
+    def test_the_limit_recovers_with_full_blocks_but_not_with_small_ones(self):
         sizer = TransferSizer(max_bytes=FULL)
         limit = self.send(sizer, FULL, took_ms=8 * TARGET_MS, is_congested=True)
         assert self.send(sizer, 1000, took_ms=10, is_congested=False) == limit
         limits = [self.send(sizer, sizer.limit(0), took_ms=100, is_congested=False) for _ in range(4)]
         assert limits == [FULL // 4, FULL // 2, FULL, FULL]
 
-    def test_the_limit_of_an_idle_world_expires(self) -> None:
+    def test_the_limit_of_an_idle_world_expires(self):
         sizer = TransferSizer(max_bytes=FULL)
         self.send(sizer, FULL, took_ms=8 * TARGET_MS, is_congested=True)
         assert sizer.is_limited(LIMIT_LIFETIME_MS - 1)

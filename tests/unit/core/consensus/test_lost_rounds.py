@@ -54,7 +54,7 @@ class Judge(Bench):
     ],
     ids=["invalid", "vetoed", "dated ahead", "crashed"],
 )
-def test_a_rejected_block_costs_no_timeout_even_while_another_member_is_down(result: Event) -> None:
+def test_a_rejected_block_costs_no_timeout_even_while_another_member_is_down(result):
     bench = Judge()
     bench.propose(BODY)
     bench.give(result)
@@ -71,7 +71,7 @@ def test_a_rejected_block_costs_no_timeout_even_while_another_member_is_down(res
 
 
 @pytest.mark.parametrize("fault_model", [FOUR.fault_model, CRASH])
-def test_one_nil_vote_does_not_end_a_phase(fault_model: str) -> None:
+def test_one_nil_vote_does_not_end_a_phase(fault_model):
     bench = Bench(leaseless=True, directory=replace(FOUR, fault_model=fault_model))
     bench.propose(BODY)
     bench.hear(vote("b", R(0, 0), PREVOTE, BODY), vote("c", R(0, 0), PREVOTE, None))
@@ -79,7 +79,7 @@ def test_one_nil_vote_does_not_end_a_phase(fault_model: str) -> None:
 
 
 @pytest.mark.parametrize("round_", [R(0, 4), R(1, 0)], ids=["second rotation", "leader"])
-def test_rounds_do_not_spin_while_every_block_is_rejected(round_: R) -> None:
+def test_rounds_do_not_spin_while_every_block_is_rejected(round_):
     bench, body = Judge(leaseless=round_.term == 0), proposal("b", round_)
     bench.hear(*(vote(name, round_, phase, None) for name in "bcd" for phase in (PREVOTE, PRECOMMIT)))
     assert only(bench.propose(body), ValidateProposal)
@@ -88,7 +88,7 @@ def test_rounds_do_not_spin_while_every_block_is_rejected(round_: R) -> None:
 
 
 @pytest.mark.parametrize("has_ended", [False, True])
-def test_a_locked_block_is_prevoted_once_it_can_be_judged(has_ended: bool) -> None:
+def test_a_locked_block_is_prevoted_once_it_can_be_judged(has_ended):
     bench = Judge()
     bench.propose(BODY)
     bench.give(ValidationPostponed(1, HASH, has_ended))
@@ -100,7 +100,7 @@ def test_a_locked_block_is_prevoted_once_it_can_be_judged(has_ended: bool) -> No
     assert sent_votes(bench.give(ProposalValidated(1, HASH, valid=True))) == [(PREVOTE, HASH)]
 
 
-def test_a_vetoed_block_is_prevoted_only_after_a_polka() -> None:
+def test_a_vetoed_block_is_prevoted_only_after_a_polka():
     bench = Judge()
     bench.propose(BODY)
     assert sent_votes(bench.give(ProposalValidated(1, HASH, valid=True, is_vetoed=True))) == [(PREVOTE, None)]
@@ -110,7 +110,7 @@ def test_a_vetoed_block_is_prevoted_only_after_a_polka() -> None:
     assert sent_votes(bench.hear_polka()) == [(PREVOTE, HASH)]
 
 
-def test_a_member_that_missed_its_turn_is_skipped_until_it_votes() -> None:
+def test_a_member_that_missed_its_turn_is_skipped_until_it_votes():
     bench = Judge()
     bench.fire("propose")
     bench.start_height(5)
@@ -120,7 +120,7 @@ def test_a_member_that_missed_its_turn_is_skipped_until_it_votes() -> None:
     assert "absent:9:0.0" not in bench.timers
 
 
-def test_a_vote_under_a_revoked_key_does_not_restore_a_turn() -> None:
+def test_a_vote_under_a_revoked_key_does_not_restore_a_turn():
     bench = without("b")
     bench.give(VoteReceived(vote("b", R(0, 0), PREVOTE, BODY), revoked=True))
     assert sent_votes(bench.fire("absent")) == [(PREVOTE, None), (PRECOMMIT, None)]

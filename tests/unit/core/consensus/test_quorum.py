@@ -3,8 +3,6 @@
 The quorum follows membership changes in both directions. Nil votes end a round but not the height.
 """
 
-from __future__ import annotations
-
 import itertools
 
 import pytest
@@ -56,9 +54,7 @@ def is_committed(directory: Directory, refusing: int) -> bool:
 @pytest.mark.parametrize(
     ("count", "byzantine", "crash"), [(1, 1, 1), (2, 2, 2), (3, 3, 2), (4, 3, 3), (5, 4, 3), (7, 5, 4)]
 )
-def test_quorum_size_and_tolerated_nil_votes_for_one_to_seven_validators(
-    count: int, byzantine: int, crash: int, fault_model: str
-) -> None:
+def test_quorum_size_and_tolerated_nil_votes_for_one_to_seven_validators(count, byzantine, crash, fault_model):
     directory, needed = directory_of(count, fault_model), byzantine if fault_model == BYZANTINE else crash
     assert quorum_weight(directory) == needed
     borne = count - needed
@@ -77,9 +73,7 @@ def test_quorum_size_and_tolerated_nil_votes_for_one_to_seven_validators(
         ((10**18, 10**18, 10**18), BYZANTINE, 2 * 10**18 + 1),
     ],
 )
-def test_weighted_quorums_are_exact_integers_and_always_intersect(
-    weights: tuple[int, ...], fault_model: str, needed: int
-) -> None:
+def test_weighted_quorums_are_exact_integers_and_always_intersect(weights, fault_model, needed):
     directory = first_directory(dict(zip("abcd", weights, strict=False)), fault_model=fault_model)
     assert quorum_weight(directory) == needed
     for size in range(len(weights) + 1):
@@ -100,7 +94,7 @@ def after_leaving(current: Directory, name: str) -> Directory:
 
 
 @pytest.mark.parametrize(("fault_model", "thresholds"), [(CRASH, [2, 3, 2, 2, 2, 1]), (BYZANTINE, [3, 3, 3, 3, 2, 1])])
-def test_quorum_follows_members_joining_and_leaving(fault_model: str, thresholds: list[int]) -> None:
+def test_quorum_follows_members_joining_and_leaving(fault_model, thresholds):
     chain = [directory_of(3, fault_model)]
     chain.append(after_joining(chain[-1], "d"))
     chain.append(after_leaving(chain[-1], "d"))
@@ -113,7 +107,7 @@ def test_quorum_follows_members_joining_and_leaving(fault_model: str, thresholds
     assert [len(item.members) for item in chain] == [3, 4, 3, 3, 2, 1]
 
 
-def test_replacing_all_validators_in_one_change_requires_force() -> None:
+def test_replacing_all_validators_in_one_change_requires_force():
     current = directory_of(3, BYZANTINE)
     wanted = [WantedMember(member(name), synced=True) for name in "xyz"]
     assert isinstance(plan_members(wanted, current, None), RefusedChange)
@@ -130,7 +124,7 @@ def crash_bench() -> Bench:
     return Bench(directory=directory_of(3, CRASH), holder="b")
 
 
-def test_two_nil_votes_of_three_end_the_round_and_the_next_round_commits() -> None:
+def test_two_nil_votes_of_three_end_the_round_and_the_next_round_commits():
     bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)
     bench.hear(*(vote(name, ROUND, phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bc"))
@@ -144,14 +138,14 @@ def test_two_nil_votes_of_three_end_the_round_and_the_next_round_commits() -> No
     assert commit.certificate.block_hash == again.proposal.block_hash
 
 
-def test_repeated_or_conflicting_proposal_gets_no_second_vote() -> None:
+def test_repeated_or_conflicting_proposal_gets_no_second_vote():
     bench, body = crash_bench(), proposal("b", ROUND)
     assert only(bench.propose(body), BroadcastVote)
     assert not only(bench.propose(body), BroadcastVote)
     assert not only(bench.propose(proposal("b", ROUND, mark="another")), BroadcastVote)
 
 
-def test_messages_for_a_decided_height_produce_at_most_evidence() -> None:
+def test_messages_for_a_decided_height_produce_at_most_evidence():
     bench, body = crash_bench(), proposal("b", ROUND)
     bench.propose(body)
     bench.hear(*(vote("b", ROUND, phase, body) for phase in (PREVOTE, PRECOMMIT)))
@@ -162,7 +156,7 @@ def test_messages_for_a_decided_height_produce_at_most_evidence() -> None:
     assert bench.engine.height == 2
 
 
-def test_duplicate_vote_is_counted_once() -> None:
+def test_duplicate_vote_is_counted_once():
     bench, body = Bench(), proposal("b", ROUND)
     bench.propose(body)
     for _ in range(3):

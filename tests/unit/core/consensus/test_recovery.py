@@ -1,11 +1,8 @@
 """Tests for vote recovery: a starting validator signs nothing that could contradict votes that it has lost."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus.engine import ConsensusEngine
 from agentworld_core.consensus.events import (
@@ -61,9 +58,7 @@ def signed_values(bench: Bench) -> list[str | None]:
 @pytest.mark.parametrize(
     ("record", "enough"), [(INTACT, "bc"), (EMPTY, "bcd"), (replace(INTACT, is_complete=False), "bcd")]
 )
-def test_complete_record_needs_reports_from_a_quorum_and_others_from_all_members(
-    record: VoteRecord, enough: str
-) -> None:
+def test_complete_record_needs_reports_from_a_quorum_and_others_from_all_members(record, enough):
     bench, body = start(record), proposal("b", R(1, 0), height=HEIGHT)
     deliver_reports(bench, enough[:-1])
     bench.propose(body)
@@ -73,7 +68,7 @@ def test_complete_record_needs_reports_from_a_quorum_and_others_from_all_members
     assert signed_values(bench) == [body.proposal.block_hash]
 
 
-def test_reported_vote_newer_than_the_record_requires_reports_from_all_members() -> None:
+def test_reported_vote_newer_than_the_record_requires_reports_from_all_members():
     bench = start(replace(INTACT, last_height=3))
     deliver_reports(bench, "bc", vote("a", R(1, 0), PREVOTE, None, height=4))
     assert (bench.engine.recovery_state, bench.engine.recovery.missing) == (RecoveryState.WAITING, ("d",))
@@ -81,7 +76,7 @@ def test_reported_vote_newer_than_the_record_requires_reports_from_all_members()
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_running_validator_does_not_contradict_a_copy_that_has_voted_in_its_absence() -> None:
+def test_running_validator_does_not_contradict_a_copy_that_has_voted_in_its_absence():
     bench = start(INTACT)
     deliver_reports(bench, "bcd")
     bench.engine.restart_recovery()
@@ -91,7 +86,7 @@ def test_running_validator_does_not_contradict_a_copy_that_has_voted_in_its_abse
     assert (bench.engine.recovery_state, signed_values(bench)) == (RecoveryState.STANDBY, [])
 
 
-def test_repeated_recovery_needs_only_a_quorum_if_it_finds_nothing_new() -> None:
+def test_repeated_recovery_needs_only_a_quorum_if_it_finds_nothing_new():
     bench, lost = start(EMPTY), vote("a", R(1, 0), PREVOTE, None, height=HEIGHT - 1)
     deliver_reports(bench, "bcd", lost)
     bench.engine.restart_recovery()
@@ -100,7 +95,7 @@ def test_repeated_recovery_needs_only_a_quorum_if_it_finds_nothing_new() -> None
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_report_from_a_peer_that_is_ahead_is_valid_only_from_its_height() -> None:
+def test_report_from_a_peer_that_is_ahead_is_valid_only_from_its_height():
     bench = start(INTACT)
     deliver_reports(bench, "bcd", height=HEIGHT + 1)
     assert bench.engine.recovery_state is RecoveryState.WAITING
@@ -108,7 +103,7 @@ def test_report_from_a_peer_that_is_ahead_is_valid_only_from_its_height() -> Non
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_validator_abstains_for_two_heights_if_one_report_is_missing() -> None:
+def test_validator_abstains_for_two_heights_if_one_report_is_missing():
     bench = start(EMPTY)
     deliver_reports(bench, "bc")
     bench.start_height(HEIGHT + 1)
@@ -117,13 +112,13 @@ def test_validator_abstains_for_two_heights_if_one_report_is_missing() -> None:
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_quorum_that_has_never_voted_starts_without_the_last_member() -> None:
+def test_quorum_that_has_never_voted_starts_without_the_last_member():
     bench = start(EMPTY)
     deliver_reports(bench, "bc", is_new=True)
     assert bench.engine.recovery_state is RecoveryState.DONE
 
 
-def test_validator_does_not_propose_again_in_the_round_of_a_forgotten_proposal() -> None:
+def test_validator_does_not_propose_again_in_the_round_of_a_forgotten_proposal():
     bench = start(EMPTY, holder="a")
     deliver_reports(bench, "bcd", proposal("a", R(1, 0), height=HEIGHT, mark="forgotten").proposal)
     bench.fire("standby")
@@ -132,7 +127,7 @@ def test_validator_does_not_propose_again_in_the_round_of_a_forgotten_proposal()
     assert len(bench.disk_proposals) == 1
 
 
-def test_forgotten_precommit_is_rebroadcast_and_acts_as_a_lock() -> None:
+def test_forgotten_precommit_is_rebroadcast_and_acts_as_a_lock():
     bench = start(EMPTY)
     precommit = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
     deliver_reports(bench, "bcd", precommit)
@@ -160,20 +155,20 @@ def test_forgotten_precommit_is_rebroadcast_and_acts_as_a_lock() -> None:
     ],
     ids=["of another validator", "under another key", "changed", "of an unknown epoch"],
 )
-def test_report_of_votes_that_the_validator_never_signed_is_rejected(wrong: Vote) -> None:
+def test_report_of_votes_that_the_validator_never_signed_is_rejected(wrong):
     verify_report(VoteReport(1, True, (vote("a", R(1, 0), PREVOTE, None),), ()), "a", lambda _height: FOUR)
     with pytest.raises(AgentWorldError):
         verify_report(VoteReport(1, True, (wrong,), ()), "a", lambda _height: FOUR)
 
 
-def test_report_of_a_vote_from_an_ended_epoch_is_rejected(text_snapshot: SnapshotAssertion) -> None:
+def test_report_of_a_vote_from_an_ended_epoch_is_rejected(text_snapshot):
     report = VoteReport(HEIGHT, True, (vote("a", R(1, 0), PREVOTE, None, height=HEIGHT),), ())
     with pytest.raises(AgentWorldError, match=r"^key_id: ") as caught:
         verify_report(report, "a", lambda _height: replace(FOUR, epoch=FOUR.epoch + 1))
     assert str(caught.value) == text_snapshot
 
 
-def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay() -> None:
+def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay():
     bench = start(EMPTY)
     deliver_reports(bench, "bcd", vote("a", R(1, 0), PRECOMMIT, None, height=HEIGHT))
     bench.propose(proposal("b", R(1, 0), height=HEIGHT))
@@ -184,7 +179,7 @@ def test_an_empty_record_is_marked_incomplete_before_the_first_vote_of_a_replay(
     assert only(bench.effects, MarkVoteRecord) == [first, MarkVoteRecord(is_complete=True, height=HEIGHT + 1)]
 
 
-def test_second_restart_recovers_votes_that_were_replayed_but_not_stored() -> None:
+def test_second_restart_recovers_votes_that_were_replayed_but_not_stored():
     repeated = vote("a", R(1, 0), PRECOMMIT, "e" * 64, height=HEIGHT)
     stored = vote("a", R(2, 0), PREVOTE, None, height=HEIGHT)
     record = VoteRecord(is_complete=False, first_height=HEIGHT, last_height=HEIGHT)

@@ -1,7 +1,5 @@
 """Tests that a validator's stored votes, proposals and locks remain binding after a crash."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -22,7 +20,7 @@ from tests.unit.core.consensus.test_engine import sent_votes
 pytestmark = pytest.mark.quick
 
 
-def test_restarted_validator_does_not_vote_twice_in_a_round() -> None:
+def test_restarted_validator_does_not_vote_twice_in_a_round():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     again = bench.restarted()
@@ -32,7 +30,7 @@ def test_restarted_validator_does_not_vote_twice_in_a_round() -> None:
     assert sent_votes(again.fire("rebroadcast")) == [(PREVOTE, body.proposal.block_hash)]
 
 
-def test_vote_that_was_stored_but_not_sent_is_binding() -> None:
+def test_vote_that_was_stored_but_not_sent_is_binding():
     bench, body = Bench(auto=False), proposal("b", R(1, 0))
     persist = [effect for e in bench.propose(body) for effect in bench.give(bench.answer(e)[0])]
     bench.answer(only(persist, PersistVote)[0])
@@ -40,7 +38,7 @@ def test_vote_that_was_stored_but_not_sent_is_binding() -> None:
     assert sent_votes(again.propose(proposal("b", R(1, 0), mark="other"))) == []
 
 
-def test_restarted_validator_keeps_its_lock_and_reproposes_the_locked_block() -> None:
+def test_restarted_validator_keeps_its_lock_and_reproposes_the_locked_block():
     bench = Bench()
     body = bench.lock()
     again = bench.restarted()
@@ -53,7 +51,7 @@ def test_restarted_validator_keeps_its_lock_and_reproposes_the_locked_block() ->
     assert repeated >= {"a", "b", "c"}
 
 
-def test_restarted_validator_does_not_propose_twice_in_a_round() -> None:
+def test_restarted_validator_does_not_propose_twice_in_a_round():
     bench = Bench(holder="a")
     assert len(bench.disk_proposals) == 1
     again = bench.restarted()
@@ -61,7 +59,7 @@ def test_restarted_validator_does_not_propose_twice_in_a_round() -> None:
     assert only(again.fire("rebroadcast"), BroadcastProposal)[0].body == bench.disk_proposals[0]
 
 
-def test_restarted_validator_resumes_in_the_last_round_it_voted_in() -> None:
+def test_restarted_validator_resumes_in_the_last_round_it_voted_in():
     bench = Bench()
     for attempt in range(2):
         bench.fire("propose")
@@ -73,7 +71,7 @@ def test_restarted_validator_resumes_in_the_last_round_it_voted_in() -> None:
     assert sent_votes(again.propose(proposal("b", R(1, 2)))) == []
 
 
-def test_engine_does_not_start_if_a_stored_precommit_has_no_lock() -> None:
+def test_engine_does_not_start_if_a_stored_precommit_has_no_lock():
     bench = Bench()
     bench.lock()
     votes = tuple(item for item, _ in bench.disk_votes)
@@ -82,7 +80,7 @@ def test_engine_does_not_start_if_a_stored_precommit_has_no_lock() -> None:
         replace(bench, durable=DurableVotes(votes=votes))
 
 
-def test_stored_votes_of_another_height_are_not_binding() -> None:
+def test_stored_votes_of_another_height_are_not_binding():
     bench, body = Bench(), proposal("b", R(1, 0), height=2)
     bench.propose(proposal("b", R(1, 0)))
     again = bench.restarted()
@@ -91,7 +89,7 @@ def test_stored_votes_of_another_height_are_not_binding() -> None:
 
 
 @pytest.mark.parametrize("name", ["b", "z"])
-def test_stored_votes_of_another_validator_are_rejected(name: str) -> None:
+def test_stored_votes_of_another_validator_are_rejected(name):
     """This happens if the data directory of another validator is copied or mounted by mistake."""
     bench, body = Bench(), proposal("b", R(1, 0))
     votes = (vote("a", R(1, 0), PREVOTE, body), replace(vote("b", R(1, 0), PREVOTE, body), validator_id=name))
@@ -100,12 +98,12 @@ def test_stored_votes_of_another_validator_are_rejected(name: str) -> None:
     assert refused.value.field == "validator_id"
 
 
-def test_stored_proposal_of_another_validator_is_rejected() -> None:
+def test_stored_proposal_of_another_validator_is_rejected():
     with pytest.raises(StateMismatch, match="b"):
         replace(Bench(), durable=DurableVotes(proposals=(proposal("b", R(1, 0)),)))
 
 
-def test_uncommitted_decision_is_reached_again_from_received_votes() -> None:
+def test_uncommitted_decision_is_reached_again_from_received_votes():
     """The decision itself is not stored, so the validator must receive the votes of its peers again."""
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)

@@ -4,8 +4,6 @@ They never lock or commit a block. They still help a validator to follow peers t
 revocation.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest
@@ -22,7 +20,7 @@ REVOKED = [signer("d").key_id]
 BODY = proposal("b", R(1, 0))
 
 
-def test_received_messages_are_flagged_if_their_key_is_revoked() -> None:
+def test_received_messages_are_flagged_if_their_key_is_revoked():
     mine = vote("d", R(1, 0), PREVOTE, BODY)
     assert receive_vote(FOUR, (), mine) == VoteReceived(mine)
     assert receive_vote(FOUR, REVOKED, mine) == VoteReceived(mine, revoked=True)
@@ -30,12 +28,12 @@ def test_received_messages_are_flagged_if_their_key_is_revoked() -> None:
     assert receive_proposal(FOUR, REVOKED, BODY) == ProposalReceived(BODY)
 
 
-def test_signature_under_a_revoked_key_is_still_verified() -> None:
+def test_signature_under_a_revoked_key_is_still_verified():
     with pytest.raises(InvalidSignature):
         receive_vote(FOUR, REVOKED, replace(vote("d", R(1, 0), PREVOTE, BODY), attempt=1))
 
 
-def test_vote_under_a_revoked_key_neither_locks_nor_commits() -> None:
+def test_vote_under_a_revoked_key_neither_locks_nor_commits():
     bench = Bench()
     bench.propose(BODY)
     bench.hear(vote("b", R(1, 0), PREVOTE, BODY))
@@ -46,14 +44,14 @@ def test_vote_under_a_revoked_key_neither_locks_nor_commits() -> None:
     assert [item.validator_id for item in commit.certificate.votes] == ["a", "b", "c"]
 
 
-def test_nil_vote_under_a_revoked_key_helps_to_end_a_round() -> None:
+def test_nil_vote_under_a_revoked_key_helps_to_end_a_round():
     bench = Bench()
     bench.fire("propose")
     bench.hear(vote("b", R(1, 0), PREVOTE, None))
     assert sent_votes(bench.give(VoteReceived(vote("d", R(1, 0), PREVOTE, None), revoked=True))) == [(PRECOMMIT, None)]
 
 
-def test_vote_under_a_revoked_key_completes_the_prevote_quorum_of_a_past_round() -> None:
+def test_vote_under_a_revoked_key_completes_the_prevote_quorum_of_a_past_round():
     """``b`` and ``c`` locked because of the vote of ``d``. This node knows of the revocation but must follow them."""
     bench = Bench()
     bench.propose(BODY)
@@ -65,7 +63,7 @@ def test_vote_under_a_revoked_key_completes_the_prevote_quorum_of_a_past_round()
     assert (sent[0].body.proposal.valid_term, sent[0].body.proposal.valid_attempt) == (1, 0)
 
 
-def test_proposal_under_a_revoked_key_gets_no_vote_but_supplies_a_decided_block() -> None:
+def test_proposal_under_a_revoked_key_gets_no_vote_but_supplies_a_decided_block():
     bench = Bench()
     assert sent_votes(bench.give(ProposalReceived(BODY, revoked=True))) == []
     bench.hear(*(vote(name, R(1, 0), PRECOMMIT, BODY) for name in "bcd"))

@@ -1,12 +1,9 @@
 """Tests for the status messages that explain the progress of consensus, using snapshots of a real engine."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.consensus import status as words
 from agentworld_core.consensus.events import BlockBuilt, HeightStarted, LeaseObserved
@@ -44,7 +41,7 @@ def state_and_message(bench: Bench, **changes: Any) -> tuple[str, str]:
     return found.state, found.message
 
 
-def test_local_problems_take_precedence_over_the_consensus_state(text_snapshot: SnapshotAssertion) -> None:
+def test_local_problems_take_precedence_over_the_consensus_state(text_snapshot):
     bench = Bench()
     assert state_and_message(bench, failure="the log is damaged") == (words.NODE_FAILED, text_snapshot)
     full = words.WriteProblem(state=words.STORAGE_FULL, cause="the disk is full", remedy="free space")
@@ -54,39 +51,39 @@ def test_local_problems_take_precedence_over_the_consensus_state(text_snapshot: 
     assert verdict_of(bench, write_problem=full).stalled, "a full disk is no matter of time"
 
 
-def test_clock_skew_is_reported_instead_of_missing_votes(text_snapshot: SnapshotAssertion) -> None:
+def test_clock_skew_is_reported_instead_of_missing_votes(text_snapshot):
     state, message = state_and_message(Bench(), ahead="c", waited_ms=10 * STALLED_MS)
     assert state == words.CLOCKS_DIFFER
     assert message == text_snapshot
 
 
-def test_a_dispute_is_reported_instead_of_split_votes() -> None:
+def test_a_dispute_is_reported_instead_of_split_votes():
     dispute = "the validators disagree about the beat"
     assert state_and_message(Bench(), dispute=dispute) == (words.RESULTS_DIFFER, dispute)
 
 
-def test_node_without_work_is_idle_and_never_stalled(text_snapshot: SnapshotAssertion) -> None:
+def test_node_without_work_is_idle_and_never_stalled(text_snapshot):
     found = verdict_of(Bench(work=False), waited_ms=10 * STALLED_MS)
     assert found == ProgressVerdict(state=words.IDLE, message=found.message)
     assert found.message == text_snapshot
 
 
-def test_too_few_connected_validators_are_reported_as_no_quorum(text_snapshot: SnapshotAssertion) -> None:
+def test_too_few_connected_validators_are_reported_as_no_quorum(text_snapshot):
     assert state_and_message(Bench(), connected=("a", "b")) == (words.NO_QUORUM, text_snapshot)
 
 
-def test_missing_quorum_is_reported_by_weight_if_weights_differ(text_snapshot: SnapshotAssertion) -> None:
+def test_missing_quorum_is_reported_by_weight_if_weights_differ(text_snapshot):
     bench = Bench(directory=first_directory({"a": 1, "b": 1, "c": 1, "d": 10}))
     assert state_and_message(bench, connected=("a", "b", "c")) == (words.NO_QUORUM, text_snapshot)
 
 
-def test_validator_that_has_voted_is_considered_reachable() -> None:
+def test_validator_that_has_voted_is_considered_reachable():
     bench = Bench()
     bench.lock()
     assert verdict_of(bench, connected=("a",)).state != words.NO_QUORUM
 
 
-def test_free_lease_and_unreachable_lease_store_are_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_free_lease_and_unreachable_lease_store_are_reported(text_snapshot):
     bench = Bench(holder=None)
     free = LeaseObservation(holder=None, term=0)
     assert state_and_message(bench, lease=free) == (words.NO_LEADER, text_snapshot)
@@ -94,7 +91,7 @@ def test_free_lease_and_unreachable_lease_store_are_reported(text_snapshot: Snap
     assert state_and_message(bench, lease=silent) == (words.LEASE_UNREACHABLE, text_snapshot)
 
 
-def test_unreachable_or_unresponsive_leader_is_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_unreachable_or_unresponsive_leader_is_reported(text_snapshot):
     bench = Bench()
     assert state_and_message(bench, connected=("a", "c", "d")) == (words.LEADER_AWAY, text_snapshot)
     waiting = state_and_message(bench)
@@ -107,7 +104,7 @@ def test_unreachable_or_unresponsive_leader_is_reported(text_snapshot: SnapshotA
     assert state_and_message(bench) == waiting, "neither is the attempt"
 
 
-def test_round_robin_is_reported_after_the_attempts_of_the_leader(text_snapshot: SnapshotAssertion) -> None:
+def test_round_robin_is_reported_after_the_attempts_of_the_leader(text_snapshot):
     bench = Bench()
     for attempt in range(LEADER_ATTEMPTS + 2):
         bench.hear(*(vote(name, R(1, attempt), phase, None) for phase in (PREVOTE, PRECOMMIT) for name in "bcd"))
@@ -122,17 +119,17 @@ def test_round_robin_is_reported_after_the_attempts_of_the_leader(text_snapshot:
         assert state_and_message(bench, lease=lease) == (state, text_snapshot)
 
 
-def test_lease_held_by_a_non_member_is_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_lease_held_by_a_non_member_is_reported(text_snapshot):
     stranger = LeaseObservation(holder="somebody", term=7, expires_in_ms=9000)
     assert state_and_message(Bench(holder="somebody"), lease=stranger) == (words.UNKNOWN_LEADER, text_snapshot)
 
 
-def test_node_that_cannot_read_the_lease_waits_for_the_leader(text_snapshot: SnapshotAssertion) -> None:
+def test_node_that_cannot_read_the_lease_waits_for_the_leader(text_snapshot):
     bench = Bench(own=None, holder=None)
     assert state_and_message(bench, lease=None) == (words.NO_PROPOSAL, text_snapshot)
 
 
-def test_leaseless_node_waits_for_the_current_proposer(text_snapshot: SnapshotAssertion) -> None:
+def test_leaseless_node_waits_for_the_current_proposer(text_snapshot):
     bench = Bench(leaseless=True, holder=None)
     turn = bench.engine.view()
     assert turn is not None
@@ -141,21 +138,21 @@ def test_leaseless_node_waits_for_the_current_proposer(text_snapshot: SnapshotAs
     assert message == text_snapshot
 
 
-def test_proposer_reports_building_and_then_its_own_timeout(text_snapshot: SnapshotAssertion) -> None:
+def test_proposer_reports_building_and_then_its_own_timeout(text_snapshot):
     bench = Bench(holder="a", auto=False)
     assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (words.BUILDING, text_snapshot)
     bench.fire("propose")
     assert state_and_message(bench, lease=dataclasses.replace(HELD, holder="a")) == (words.NO_PROPOSAL, text_snapshot)
 
 
-def test_waiting_for_the_block_interval_is_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_waiting_for_the_block_interval_is_reported(text_snapshot):
     bench = Bench(block_interval_ms=5000)
     bench.now_ms = 1
     bench.start_height(2)
     assert state_and_message(bench) == (words.PACING, text_snapshot)
 
 
-def test_executing_and_rejecting_a_block_are_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_executing_and_rejecting_a_block_are_reported(text_snapshot):
     bench = Bench(auto=False)
     body = proposal("b", FIRST)
     bench.propose(body)
@@ -165,7 +162,7 @@ def test_executing_and_rejecting_a_block_are_reported(text_snapshot: SnapshotAss
     assert state_and_message(wrong) == (words.BLOCK_REFUSED, text_snapshot)
 
 
-def test_validators_with_missing_votes_are_listed(text_snapshot: SnapshotAssertion) -> None:
+def test_validators_with_missing_votes_are_listed(text_snapshot):
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
@@ -178,13 +175,13 @@ def test_validators_with_missing_votes_are_listed(text_snapshot: SnapshotAsserti
     assert state_and_message(bench) == (words.COMMITTING, text_snapshot)
 
 
-def test_missing_votes_are_reported_by_weight_if_weights_differ(text_snapshot: SnapshotAssertion) -> None:
+def test_missing_votes_are_reported_by_weight_if_weights_differ(text_snapshot):
     bench = Bench(directory=first_directory({"a": 2, "b": 2, "c": 2, "d": 3}))
     bench.propose(proposal("b", FIRST))
     assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
 
 
-def test_split_votes_are_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_split_votes_are_reported(text_snapshot):
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
@@ -197,7 +194,7 @@ def test_split_votes_are_reported(text_snapshot: SnapshotAssertion) -> None:
     assert state_and_message(other) == (words.SPLIT_VOTES, text_snapshot)
 
 
-def test_votes_for_no_block_are_not_reported_as_split_votes(text_snapshot: SnapshotAssertion) -> None:
+def test_votes_for_no_block_are_not_reported_as_split_votes(text_snapshot):
     bench = Bench()
     body = proposal("b", FIRST)
     bench.propose(body)
@@ -209,14 +206,14 @@ def test_votes_for_no_block_are_not_reported_as_split_votes(text_snapshot: Snaps
     assert state_and_message(other) == (words.PRECOMMITS, text_snapshot)
 
 
-def test_fetching_a_decided_block_is_reported(text_snapshot: SnapshotAssertion) -> None:
+def test_fetching_a_decided_block_is_reported(text_snapshot):
     bench = Bench()
     body = proposal("b", FIRST)
     bench.hear(*(vote(name, FIRST, PRECOMMIT, body) for name in "bcd"))
     assert state_and_message(bench) == (words.FETCHING_BLOCK, text_snapshot)
 
 
-def test_observer_reports_the_votes_of_the_validators(text_snapshot: SnapshotAssertion) -> None:
+def test_observer_reports_the_votes_of_the_validators(text_snapshot):
     bench = Bench(own=None)
     bench.lock()
     view = bench.engine.view()
@@ -224,7 +221,7 @@ def test_observer_reports_the_votes_of_the_validators(text_snapshot: SnapshotAss
     assert state_and_message(bench) == (words.PREVOTES, text_snapshot)
 
 
-def test_view_shows_the_round_lock_proposer_and_ballots() -> None:
+def test_view_shows_the_round_lock_proposer_and_ballots():
     bench = Bench()
     body = bench.lock()
     bench.give(LeaseObserved(4, "c"))
@@ -239,19 +236,19 @@ def test_view_shows_the_round_lock_proposer_and_ballots() -> None:
     assert [ballot.heard for ballot in view.ballots] == [True, True, True, False]
 
 
-def test_view_allows_no_proposer_after_the_lease_is_released() -> None:
+def test_view_allows_no_proposer_after_the_lease_is_released():
     bench = Bench()
     bench.give(LeaseObserved(1, None))
     view = bench.engine.view()
     assert (view.proposer, view.may_propose) == ("b", None)
 
 
-def test_long_wait_with_pending_work_is_a_stall() -> None:
+def test_long_wait_with_pending_work_is_a_stall():
     assert not verdict_of(Bench(), waited_ms=STALLED_MS - 1).stalled
     assert verdict_of(Bench(), waited_ms=STALLED_MS).stalled
 
 
-def test_view_does_not_change_when_the_engine_advances() -> None:
+def test_view_does_not_change_when_the_engine_advances():
     bench = Bench(holder="a", auto=False)
     before = bench.engine.view()
     bench.give(BlockBuilt(1, FIRST, make_block("a", FIRST)))
@@ -264,11 +261,11 @@ class TestSlowLinks:
     BACKLOG = SlowLink(backlog_bytes=900_000, send_rate=125_000)
     DOWNLOAD = SlowLink(receive_rate=125_000)
 
-    def test_slow_link_to_the_proposer_explains_a_missing_proposal(self, text_snapshot: SnapshotAssertion) -> None:
+    def test_slow_link_to_the_proposer_explains_a_missing_proposal(self, text_snapshot):
         found = verdict_of(Bench(), leader="b", links={"b": self.DISTANT}, waited_ms=STALLED_MS)
         assert (found.state, found.stalled, found.message) == (words.SLOW_LINK, True, text_snapshot)
 
-    def test_other_links_are_blamed_only_if_a_quorum_needs_them(self, text_snapshot: SnapshotAssertion) -> None:
+    def test_other_links_are_blamed_only_if_a_quorum_needs_them(self, text_snapshot):
         bench = Bench()
         bench.propose(proposal("b", FIRST))
         one, two = {"c": self.BACKLOG}, dict.fromkeys("cd", self.BACKLOG)
@@ -278,14 +275,14 @@ class TestSlowLinks:
         assert state_and_message(bench, links=two, **late) == (words.SLOW_LINK, text_snapshot)
         assert verdict_of(bench, links=two).state == words.PREVOTES, "a backlog that delays no action is harmless"
 
-    def test_download_is_blamed_only_if_the_block_is_overdue(self) -> None:
+    def test_download_is_blamed_only_if_the_block_is_overdue(self):
         bench = Bench()
         bench.hear(*(vote(name, FIRST, PRECOMMIT, proposal("b", FIRST)) for name in "bcd"))
         links = {"c": self.DOWNLOAD}
         assert verdict_of(bench, links=links).state == words.FETCHING_BLOCK
         assert verdict_of(bench, links=links, waited_ms=words.SLOW_BLOCK_MS).state == words.SLOW_LINK
 
-    def test_slow_links_hide_no_other_cause(self) -> None:
+    def test_slow_links_hide_no_other_cause(self):
         links = dict.fromkeys("bcd", self.DISTANT)
         assert verdict_of(Bench(), links=links, connected=("a", "b")).state == words.NO_QUORUM
         assert verdict_of(Bench(), links=links, dispute="they disagree").state == words.RESULTS_DIFFER
@@ -297,7 +294,7 @@ class TestSlowLinks:
     @pytest.mark.parametrize(
         ("slow", "leaseless", "subject"), [("b", False, "the leader b"), ("c", False, ""), ("c", True, "c")]
     )
-    def test_idle_node_reports_slow_links_to_proposers(self, slow: str, leaseless: bool, subject: str) -> None:
+    def test_idle_node_reports_slow_links_to_proposers(self, slow, leaseless, subject):
         view, links = Bench(work=False).engine.view(), {slow: self.DISTANT}
         snapshot = ConsensusSnapshot(view=view, connected=ALL, leader="b", leaseless=leaseless, links=links)
         assert link_problem(snapshot).removeprefix("the link to ").partition(" is slow")[0] == subject
@@ -309,30 +306,30 @@ class TestWorldVerdict:
     STUCK = ProgressVerdict(state=words.NO_LEADER, message="no leader", stalled=True)
     CUT_OFF = ProgressVerdict(state=words.NO_QUORUM, message="1 of 4", stalled=True)
 
-    def test_no_reports_give_no_verdict(self) -> None:
+    def test_no_reports_give_no_verdict(self):
         assert world_verdict([]) is None
 
     @pytest.mark.parametrize("turned", [False, True])
-    def test_one_isolated_node_does_not_determine_the_verdict(self, turned: bool) -> None:
+    def test_one_isolated_node_does_not_determine_the_verdict(self, turned):
         reports = [(5, "a", self.IDLE), (5, "b", self.IDLE), (5, "c", self.CUT_OFF)]
         assert world_verdict(reversed(reports) if turned else reports) == self.IDLE
 
-    def test_only_nodes_at_the_greatest_height_are_considered(self, text_snapshot: SnapshotAssertion) -> None:
+    def test_only_nodes_at_the_greatest_height_are_considered(self, text_snapshot):
         reports = [(6, "a", self.BUSY), (5, "b", self.STUCK), (5, "c", self.STUCK)]
         found = world_verdict(reports)
         assert found == ProgressVerdict(state=words.MOVING, message=found.message)
         assert found.message == text_snapshot
 
-    def test_most_frequent_stall_reason_is_reported(self) -> None:
+    def test_most_frequent_stall_reason_is_reported(self):
         other = dataclasses.replace(self.CUT_OFF, message="2 of 4")
         reports = [(5, "d", self.STUCK), (5, "c", other), (5, "b", self.CUT_OFF), (5, "a", self.IDLE)]
         assert world_verdict(reports) == self.CUT_OFF
 
-    def test_world_is_not_stalled_if_only_half_of_the_nodes_are(self) -> None:
+    def test_world_is_not_stalled_if_only_half_of_the_nodes_are(self):
         assert world_verdict([(5, "a", self.STUCK), (5, "b", self.IDLE)]) == self.IDLE
 
     @pytest.mark.slow
-    def test_world_is_catching_up_only_if_all_nodes_are(self) -> None:
+    def test_world_is_catching_up_only_if_all_nodes_are(self):
         behind = verdict(ConsensusSnapshot(view=None, behind="it has no block"))
         assert (behind.state, "it has no block" in behind.message) == (words.CATCHING_UP, True)
         assert world_verdict([(0, "a", behind), (0, "b", behind)]) == behind

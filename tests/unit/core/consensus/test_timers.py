@@ -1,7 +1,5 @@
 """Tests for the engine's timers: idling, rebroadcasts and the block interval."""
 
-from __future__ import annotations
-
 from agentworld_core.consensus.events import (
     BroadcastProposal,
     BroadcastVote,
@@ -15,25 +13,25 @@ from tests.unit.core.consensus.bench import Bench, R, only, proposal, vote
 from tests.unit.core.consensus.test_engine import sent_votes
 
 
-def test_idle_engine_does_nothing_until_work_arrives() -> None:
+def test_idle_engine_does_nothing_until_work_arrives():
     bench = Bench(work=False, holder="a")
     assert bench.effects == []
     bench.give(WorkPending(True))
     assert only(bench.effects, BuildBlock)
 
 
-def test_one_faulty_validator_cannot_wake_an_idle_engine() -> None:
+def test_one_faulty_validator_cannot_wake_an_idle_engine():
     bench = Bench(work=False)
     assert bench.hear(vote("d", R(1, 0), PREVOTE, None), vote("d", R(1, 3), PRECOMMIT, None)) == []
     assert only(bench.hear(vote("c", R(1, 0), PREVOTE, None)), SetTimer)
 
 
-def test_pending_work_without_a_leader_leads_to_a_nil_prevote() -> None:
+def test_pending_work_without_a_leader_leads_to_a_nil_prevote():
     bench = Bench(holder=None)
     assert sent_votes(bench.fire("propose")) == [(PREVOTE, None)]
 
 
-def test_timers_are_cancelled_when_no_work_is_pending() -> None:
+def test_timers_are_cancelled_when_no_work_is_pending():
     bench = Bench()
     running = {item.name for item in only(bench.effects, SetTimer)}
     cancelled = {effect.name for effect in bench.give(WorkPending(False)) if hasattr(effect, "name")}
@@ -41,7 +39,7 @@ def test_timers_are_cancelled_when_no_work_is_pending() -> None:
     assert bench.give(TimerFired(next(iter(running)))) == []
 
 
-def test_rebroadcast_sends_own_votes_first_then_the_proposal_with_backoff() -> None:
+def test_rebroadcast_sends_own_votes_first_then_the_proposal_with_backoff():
     bench, body = Bench(), proposal("b", R(1, 0))
     bench.propose(body)
     repeated = bench.fire("rebroadcast")
@@ -53,7 +51,7 @@ def test_rebroadcast_sends_own_votes_first_then_the_proposal_with_backoff() -> N
     assert delays == sorted(set(delays))
 
 
-def test_rebroadcast_includes_the_locked_block_and_the_votes_of_the_last_round() -> None:
+def test_rebroadcast_includes_the_locked_block_and_the_votes_of_the_last_round():
     bench = Bench()
     body = bench.lock()
     bench.hear(vote("b", R(1, 0), PRECOMMIT, None), vote("c", R(1, 0), PRECOMMIT, None))
@@ -65,7 +63,7 @@ def test_rebroadcast_includes_the_locked_block_and_the_votes_of_the_last_round()
     assert sent >= {(name, phase) for name in "abc" for phase in (PREVOTE, PRECOMMIT)}
 
 
-def test_block_interval_timer_runs_only_while_work_is_pending() -> None:
+def test_block_interval_timer_runs_only_while_work_is_pending():
     bench = Bench(holder="a", block_interval_ms=1000)
     assert only(bench.effects, BuildBlock)
     bench.now_ms = 200

@@ -1,13 +1,10 @@
 """Tests that a proposer always builds a valid block, even if actions or the beat (a timer event) are slow or fail."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import StateMismatch
 from agentworld_core.ledger import assembly as assembly_module
@@ -71,42 +68,40 @@ def failures_of(assembly: Assembly) -> list[tuple[ActionEnvelope | None, str, bo
     return [(failure.action, failure.module_id, failure.timed_out) for failure in assembly.failures]
 
 
-def test_actions_that_finish_before_the_deadline_are_executed_once(proposer: Proposer) -> None:
+def test_actions_that_finish_before_the_deadline_are_executed_once(proposer):
     jobs = proposer.jobs(*[{"ms": DEADLINE_MS // 10}] * 10)
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.failures, proposer.build_ms) == (jobs, (), DEADLINE_MS)
 
 
-def test_after_the_deadline_the_finished_actions_are_proposed(proposer: Proposer) -> None:
+def test_after_the_deadline_the_finished_actions_are_proposed(proposer):
     jobs = proposer.jobs(*[{"ms": 50}] * 500)
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.failures) == (jobs[: TARGET_MS // 50], ())
     assert proposer.build_ms <= DEADLINE_MS + 50 + TARGET_MS
 
 
-def test_a_block_that_is_almost_finished_at_the_deadline_is_executed_once(proposer: Proposer) -> None:
+def test_a_block_that_is_almost_finished_at_the_deadline_is_executed_once(proposer):
     jobs = proposer.jobs(*[{"ms": 50}] * ((DEADLINE_MS + TARGET_MS) // 50))
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, proposer.build_ms) == (jobs, DEADLINE_MS + TARGET_MS)
 
 
 @pytest.mark.parametrize("last_ms", [200, 60_000])
-def test_an_almost_finished_block_is_cut_if_its_last_actions_are_slow(proposer: Proposer, last_ms: int) -> None:
+def test_an_almost_finished_block_is_cut_if_its_last_actions_are_slow(proposer, last_ms):
     jobs = proposer.jobs(*[{"ms": 50}] * 22, *[{"ms": last_ms}] * 4)
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.failures) == (jobs[: TARGET_MS // 50], ())
     assert proposer.build_ms <= DEADLINE_MS + 2 * TARGET_MS + 1
 
 
-def test_an_action_that_needs_more_than_the_deadline_gets_a_block_of_its_own(proposer: Proposer) -> None:
+def test_an_action_that_needs_more_than_the_deadline_gets_a_block_of_its_own(proposer):
     jobs = proposer.jobs({"ms": TIMEOUT_MS - 100}, {})
     assert proposer.assemble(jobs).batch.actions == jobs[:1]
 
 
 @pytest.mark.parametrize(("cost", "timed_out"), [({"ms": 17_000}, True), ({"fail": True}, False)])
-def test_an_action_is_blamed_only_when_it_fails_as_the_first(
-    proposer: Proposer, cost: dict[str, Any], timed_out: bool
-) -> None:
+def test_an_action_is_blamed_only_when_it_fails_as_the_first(proposer, cost, timed_out):
     jobs = proposer.jobs({}, {}, cost, {})
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.failures) == (jobs[:2], ())
@@ -114,14 +109,14 @@ def test_an_action_is_blamed_only_when_it_fails_as_the_first(
     assert (assembly.batch.actions, failures_of(assembly)) == ((), [(jobs[2], "jobs", timed_out)])
 
 
-def test_a_cheap_action_is_not_blamed_on_a_starved_machine(proposer: Proposer) -> None:
+def test_a_cheap_action_is_not_blamed_on_a_starved_machine(proposer):
     proposer.sandbox.slowdown = 1000
     jobs = proposer.jobs({"ms": 10}, {"ms": 10})
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.failures) == (jobs[:1], ())
 
 
-def test_rebuilt_block_is_shortened_again_if_the_machine_has_become_slower(proposer: Proposer) -> None:
+def test_rebuilt_block_is_shortened_again_if_the_machine_has_become_slower(proposer):
     sandbox, call = proposer.sandbox, proposer.sandbox.call
 
     def starve_after_the_target(module_call: Any) -> Any:
@@ -135,9 +130,7 @@ def test_rebuilt_block_is_shortened_again_if_the_machine_has_become_slower(propo
     assert proposer.build_ms <= 3 * DEADLINE_MS
 
 
-def test_an_error_after_the_last_action_is_traced_to_its_cause(
-    proposer: Proposer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_error_after_the_last_action_is_traced_to_its_cause(proposer, monkeypatch):
     jobs = proposer.jobs(*[{}] * 8)
     receipts_blob = block_module.receipts_blob
 
@@ -151,7 +144,7 @@ def test_an_error_after_the_last_action_is_traced_to_its_cause(
     assert [failure.action for failure in proposer.assemble(jobs[5:]).failures] == [jobs[5]]
 
 
-def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer: Proposer) -> None:
+def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer):
     jobs, sizer = proposer.jobs(*[{"fuel": STEP_FUEL // 100}] * 120), BlockSizer()
     assemblies = []
     for _ in range(10):
@@ -161,7 +154,7 @@ def test_a_backlog_that_exceeds_the_fuel_overflows_only_the_first_block(proposer
     assert len(assemblies[-1].batch.actions) >= 0.9 * len(assemblies[0].batch.actions)
 
 
-def test_only_the_first_of_several_bursts_exceeds_the_fuel_of_a_block(proposer: Proposer) -> None:
+def test_only_the_first_of_several_bursts_exceeds_the_fuel_of_a_block(proposer):
     sizer, overflows = BlockSizer(), []
     for size in (130, 1, 130, 130):
         jobs = proposer.jobs(*[{"fuel": STEP_FUEL // 100}] * size)
@@ -174,27 +167,27 @@ def test_only_the_first_of_several_bursts_exceeds_the_fuel_of_a_block(proposer: 
     assert overflows == [1, 0, 0, 0]
 
 
-def test_an_action_waits_when_earlier_ones_have_used_up_the_fuel(proposer: Proposer) -> None:
+def test_an_action_waits_when_earlier_ones_have_used_up_the_fuel(proposer):
     jobs = proposer.jobs({}, {"fuel": ALL_FUEL}, {}, {})
     assembly = proposer.assemble(jobs)
     assert (assembly.batch.actions, assembly.overflowed) == (jobs[:2], True)
 
 
 @pytest.mark.parametrize("cost", [{"fuel": ALL_FUEL}, {"ms": TIMEOUT_MS - 100}])
-def test_an_expensive_beat_gets_a_block_of_its_own(proposer: Proposer, cost: dict[str, Any]) -> None:
+def test_an_expensive_beat_gets_a_block_of_its_own(proposer, cost):
     proposer.sandbox.beat = cost
     assembly = proposer.assemble(proposer.jobs({}), beat=True)
     assert (assembly.batch.actions, assembly.beat_only, assembly.failures) == ((), True, ())
     assert BeatRecord.read(assembly.execution.tree).beat == 1
 
 
-def test_an_action_that_fails_after_a_beat_is_not_blamed_yet(proposer: Proposer) -> None:
+def test_an_action_that_fails_after_a_beat_is_not_blamed_yet(proposer):
     assembly = proposer.assemble(proposer.jobs({"fail": True}), beat=True)
     assert (assembly.beat_only, assembly.failures) == (True, ())
 
 
 @pytest.mark.parametrize(("cost", "timed_out"), [({"ms": 17_000}, True), ({"fail": True}, False)])
-def test_a_failing_beat_is_postponed(proposer: Proposer, cost: dict[str, Any], timed_out: bool) -> None:
+def test_a_failing_beat_is_postponed(proposer, cost, timed_out):
     proposer.sandbox.beat = cost
     jobs = proposer.jobs({})
     assembly = proposer.assemble(jobs, beat=True)
@@ -203,23 +196,21 @@ def test_a_failing_beat_is_postponed(proposer: Proposer, cost: dict[str, Any], t
     assert assembly.batch.actions == (() if timed_out else jobs)
 
 
-def test_a_slow_beat_that_cannot_be_postponed_is_executed_to_its_end(proposer: Proposer) -> None:
+def test_a_slow_beat_that_cannot_be_postponed_is_executed_to_its_end(proposer):
     proposer.chain.state = dataclasses.replace(proposer.chain.state, time_ms=proposer.beat_due_ms)
     proposer.sandbox.beat = {"ms": 17_000}
     assembly = proposer.assemble((), beat=True)
     assert (assembly.failures, BeatRecord.read(assembly.execution.tree).beat) == ((), 1)
 
 
-def test_an_error_in_the_header_is_not_blamed_on_an_action(
-    proposer: Proposer, text_snapshot: SnapshotAssertion
-) -> None:
+def test_an_error_in_the_header_is_not_blamed_on_an_action(proposer, text_snapshot):
     state = proposer.chain.state
     with pytest.raises(StateMismatch) as caught:
         assemble_block(state, proposer.jobs({}), dataclasses.replace(header(state), height=9), signer("a"))
     assert str(caught.value) == text_snapshot
 
 
-def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer: Proposer) -> None:
+def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer):
     assembly = proposer.assemble(proposer.jobs({}, {}))
     proposer.sandbox.calls = []
     block, batch, execution = reissue_block(assembly.batch, assembly.execution, Round(4, 2), signer("a"))
@@ -229,9 +220,7 @@ def test_a_block_can_be_reissued_for_a_later_round_without_executing_it(proposer
     assert execution.chain_after(block).block_hash == validated.chain_after(block).block_hash
 
 
-def test_actions_beyond_the_proposal_size_limit_are_not_executed(
-    proposer: Proposer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_actions_beyond_the_proposal_size_limit_are_not_executed(proposer, monkeypatch):
     monkeypatch.setattr(assembly_module, "PROPOSAL_BYTES", 20 * 1024)
     assembly = proposer.assemble(proposer.jobs(*[{"ms": 1, "padding": bytes(1000)}] * 30))
     assert 1 < len(assembly.batch.actions) == proposer.build_ms < 30

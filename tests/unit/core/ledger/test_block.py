@@ -1,7 +1,5 @@
 """Tests for executing a batch into a block, including changes of the membership directory."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

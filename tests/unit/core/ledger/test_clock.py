@@ -1,7 +1,5 @@
 """The stop of the world's clock that a batch states."""
 
-from __future__ import annotations
-
 from dataclasses import replace
 
 import pytest

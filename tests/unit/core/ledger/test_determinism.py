@@ -1,7 +1,5 @@
 """Tests that separate processes produce identical blocks and blobs."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys

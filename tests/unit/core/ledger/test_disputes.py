@@ -1,7 +1,5 @@
 """The rule by which validators find, hold and announce the work that they disagree about."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Sequence
 
@@ -98,9 +96,7 @@ def two_sides(one: ExecutionReport, other: ExecutionReport, *, count: int, has_b
         (dataclasses.replace(FOUR, fault_model=CRASH), "xxyy", "abcd", "final"),
     ],
 )
-def test_a_split_is_final_only_if_no_result_can_get_a_quorum(
-    directory: Directory, results: str, awaited: str, expected: str
-) -> None:
+def test_a_split_is_final_only_if_no_result_can_get_a_quorum(directory, results, awaited, expected):
     split = find_split(directory, dict(zip(EVERYONE, map(digests, results), strict=True)))
     if expected == "agreed":
         assert split is None
@@ -110,51 +106,51 @@ def test_a_split_is_final_only_if_no_result_can_get_a_quorum(
 
 
 class TestComparison:
-    def test_nothing_is_disputed_if_a_quorum_agrees_on_the_block(self) -> None:
+    def test_nothing_is_disputed_if_a_quorum_agrees_on_the_block(self):
         reports = {name: report("x", alone=name) for name in "abc"} | {"d": report("y", alone="d")}
         assert compare_reports(FOUR, reports, action_count=1, can_postpone_beat=False) is None
 
-    def test_only_actions_that_differ_alone_are_blamed(self) -> None:
+    def test_only_actions_that_differ_alone_are_blamed(self):
         found = two_sides(
             report("x", in_order="abcd", alone="abcd"), report("y", in_order="aXYZ", alone="aXcZ"), count=4
         )
         assert (list(found.actions), found.retry_count, found.retry_before_beat) == ([1, 3], 1, False)
 
-    def test_an_action_that_agrees_in_its_place_is_not_blamed_for_differing_alone(self) -> None:
+    def test_an_action_that_agrees_in_its_place_is_not_blamed_for_differing_alone(self):
         found = two_sides(report("x", in_order="abc", alone="abc"), report("y", in_order="abZ", alone="aYZ"), count=3)
         assert (list(found.actions), found.retry_count) == ([2], 2)
 
-    def test_the_block_is_cut_before_an_action_that_differs_only_in_order(self) -> None:
+    def test_the_block_is_cut_before_an_action_that_differs_only_in_order(self):
         found = two_sides(
             report("x", in_order="abcd", alone="abcd"), report("y", in_order="abcZ", alone="abcd"), count=4
         )
         assert (found.actions, found.retry_count) == ({}, 3)
 
-    def test_an_action_beyond_the_time_budget_is_not_blamed(self) -> None:
+    def test_an_action_beyond_the_time_budget_is_not_blamed(self):
         found = two_sides(report("x", in_order="ab", alone="ab"), report("!", in_order="a", alone="a"), count=2)
         assert (found.actions, found.retry_count) == ({}, 1)
 
-    def test_the_block_is_halved_if_only_its_roots_differ(self) -> None:
+    def test_the_block_is_halved_if_only_its_roots_differ(self):
         assert two_sides(report("x", in_order="abcd"), report("y", in_order="abcd"), count=4).retry_count == 2
 
-    def test_a_first_action_that_differs_only_after_the_beat_is_proposed_without_it(self) -> None:
+    def test_a_first_action_that_differs_only_after_the_beat_is_proposed_without_it(self):
         one, other = report("x", in_order="ab", alone="ab"), report("y", in_order="XY", alone="ab")
         found = two_sides(one, other, count=2, has_beat=True)
         assert (found.actions, found.beat, found.retry_count, found.retry_before_beat) == ({}, None, 1, True)
 
-    def test_a_differing_beat_blames_no_action(self) -> None:
+    def test_a_differing_beat_blames_no_action(self):
         one, other = report("x", in_order="a", alone="a"), report("y", start="S", in_order="X", alone="a")
         found = two_sides(one, other, count=1, has_beat=True)
         assert (found.actions, found.beat, found.retry_before_beat) == ({}, found.block, True)
 
-    def test_a_differing_baseline_blames_neither_actions_nor_the_beat(self) -> None:
+    def test_a_differing_baseline_blames_neither_actions_nor_the_beat(self):
         one, other = report("x", alone="ab"), report("y", start="S", baseline="B", alone="XY")
         found = two_sides(one, other, count=2, has_beat=True)
         assert (found.actions, found.beat, found.is_unavoidable) == ({}, None, True)
 
 
 class TestReport:
-    def test_a_fault_is_located_and_does_not_change_the_digests_before_it(self) -> None:
+    def test_a_fault_is_located_and_does_not_change_the_digests_before_it(self):
         chain = module_chain()
         state = chain.state
         bundle = chain.propose(register("eve"), action("eve", "agent.move", {"to": [1, 1]}, 1), register("fay"))
@@ -170,7 +166,7 @@ class TestReport:
         assert [in_order_digest(faulty, position) for position in range(3)] == expected
         assert FAILED not in (healthy.result, in_order_digest(healthy, 2))
 
-    def test_the_first_action_is_executed_alone_even_if_the_time_is_up(self) -> None:
+    def test_the_first_action_is_executed_alone_even_if_the_time_is_up(self):
         chain = Chain()
         bundle, times = chain.propose(register("eve"), register("fay")), iter([0, ALONE_BUDGET_MS])
         created = create_report(chain.state, bundle.block, batch=bundle.batch, engine="e", now_ms=times.__next__)
@@ -201,18 +197,18 @@ class Validator:
 
 
 class TestTracker:
-    def test_a_validator_that_differs_reports_at_once(self) -> None:
+    def test_a_validator_that_differs_reports_at_once(self):
         it = Validator(differs=True)
         assert it.tracker.next_to_report() is it.case
 
-    def test_a_liar_causes_no_work_for_a_block_that_is_committed(self) -> None:
+    def test_a_liar_causes_no_work_for_a_block_that_is_committed(self):
         it = Validator()
         it.hear(d="y")
         assert it.tracker.next_to_report() is None
         it.tracker.note_committed(0, 1, block_hash=it.block_hash)
         assert it.tracker.is_idle
 
-    def test_a_failed_block_is_reported_on_only_if_it_is_contested_and_recent(self) -> None:
+    def test_a_failed_block_is_reported_on_only_if_it_is_contested_and_recent(self):
         it = Validator()
         it.tracker.note_committed(0, 1, block_hash=content_id(b"another"))
         assert it.tracker.next_to_report() is None
@@ -221,7 +217,7 @@ class TestTracker:
         it.tracker.review(KEEP_MS, [])
         assert it.tracker.is_idle
 
-    def test_an_action_is_held_on_a_split_and_released_when_a_quorum_agrees(self) -> None:
+    def test_an_action_is_held_on_a_split_and_released_when_a_quorum_agrees(self):
         it = Validator()
         it.hear(a="x", d="y")
         held = Restrictions(held_ids=frozenset([it.bad]), retry_ids=frozenset([it.good]))
@@ -231,23 +227,23 @@ class TestTracker:
         it.hear(b="x", c="x")
         assert (it.tracker.restrictions(it.state), it.tracker.describe(1)) == (UNRESTRICTED, None)
 
-    def test_two_against_two_is_announced_at_once(self) -> None:
+    def test_two_against_two_is_announced_at_once(self):
         it = Validator()
         it.hear(a="x", b="x", c="y", d="y")
         assert it.announced(0) == [it.bad]
 
-    def test_two_against_one_is_announced_after_the_wait_if_the_fourth_is_down(self) -> None:
+    def test_two_against_one_is_announced_after_the_wait_if_the_fourth_is_down(self):
         it = Validator()
         it.hear(a="x", b="x", c="y")
         assert (it.announced(WAIT_MS - 1, "bc"), it.announced(WAIT_MS, "bc")) == ([], [it.bad])
 
-    def test_a_partition_that_halts_the_world_does_not_turn_one_fault_into_a_drop(self) -> None:
+    def test_a_partition_that_halts_the_world_does_not_turn_one_fault_into_a_drop(self):
         it = Validator()
         it.hear(a="x", b="!")
         assert not it.tracker.review(WAIT_MS, ["peer-b"]).hopeless
         assert it.announced(WAIT_MS + 1) == []
 
-    def test_a_liar_and_a_silent_connected_validator_only_delay_an_action(self) -> None:
+    def test_a_liar_and_a_silent_connected_validator_only_delay_an_action(self):
         it = Validator()
         it.hear(a="x", b="x", c="y")
         assert it.announced(WAIT_MS) == []
@@ -255,14 +251,14 @@ class TestTracker:
         assert not it.tracker.restrictions(it.state).held_ids
         assert it.announced(HOLD_MS + 1, "bc") == []
 
-    def test_a_second_report_and_the_report_of_a_stranger_are_ignored(self) -> None:
+    def test_a_second_report_and_the_report_of_a_stranger_are_ignored(self):
         it = Validator()
         it.hear(a="x", b="x")
         it.hear(b="y", z="y")
         assert it.tracker.restrictions(it.state) == UNRESTRICTED
 
 
-def test_no_action_overtakes_a_held_or_excluded_one_of_its_agent() -> None:
+def test_no_action_overtakes_a_held_or_excluded_one_of_its_agent():
     first, second, other = register("eve"), action("eve", "agent.move", {"to": [1, 1]}, 1), register("fay")
     retry = Restrictions(retry_ids=frozenset([second.action_id, other.action_id]))
     assert retry.select([first, second, other]) == [other]
@@ -280,7 +276,7 @@ class TestNotices:
         notice = DisputeNotice((Dispute((ACTION_ID,), None, sides),))
         return board.receive(now_ms, notice, author_id=author_id, directory=FOUR)
 
-    def test_a_quorum_settles_an_action_once_and_outweighs_the_sides_of_a_liar(self) -> None:
+    def test_a_quorum_settles_an_action_once_and_outweighs_the_sides_of_a_liar(self):
         board = NoticeBoard()
         assert (
             self.receive(board, 0, "a", SIDES[:1]) == self.receive(board, 0, "b") == self.receive(board, 0, "b") == {}
@@ -290,12 +286,12 @@ class TestNotices:
         board.expire(SET_ASIDE_MS)
         assert board.is_idle
 
-    def test_an_old_notice_does_not_count(self) -> None:
+    def test_an_old_notice_does_not_count(self):
         board = NoticeBoard()
         self.receive(board, 0, "a")
         assert self.receive(board, NOTICE_VALID_MS, "b") == self.receive(board, NOTICE_VALID_MS, "c") == {}
 
-    def test_a_notice_is_repeated_and_fits_into_a_message(self) -> None:
+    def test_a_notice_is_repeated_and_fits_into_a_message(self):
         board = NoticeBoard()
         for number in range(MAX_SUBJECTS + 1):
             sides = (DisputeSide((f"v{number}",), ("e" * 64,), False),)
@@ -304,12 +300,12 @@ class TestNotices:
         assert decode(DisputeNotice, encode(notice), limit=MAX_MESSAGE_BYTES) == notice
         assert (board.take_due_notice(1), board.take_due_notice(NOTICE_REPEAT_MS)) == (None, notice)
 
-    def test_the_error_names_the_sides(self) -> None:
+    def test_the_error_names_the_sides(self):
         error = ActionDisputed(ACTION_ID, SIDES).as_dict()
         assert (error["code"], error["reason"]) == ("set_aside", "disagreement")
         assert "a, b (one engine) against c, d (another)" in str(error["message"])
 
-    def test_the_text_of_a_peer_is_sanitized_and_bounded(self) -> None:
+    def test_the_text_of_a_peer_is_sanitized_and_bounded(self):
         side = DisputeSide(tuple("abcdef"), ("x\n\x1b[2J",), True)
         assert describe_sides((side,)) == "a, b, c, d and 2 more (x???2J; the execution failed)"
         assert describe_sides((side,) * 9).endswith("against 5 more")

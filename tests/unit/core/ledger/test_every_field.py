@@ -3,8 +3,6 @@
 Some changes are made without any key. Others are signed again by the proposer and certified by a full quorum.
 """
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Callable, Sequence
 from typing import Any
@@ -71,7 +69,7 @@ def error_of(level: Level, bundle: BlockBundle) -> AgentWorldError | None:
     return None
 
 
-def test_sample_bundle_covers_every_nested_message_type() -> None:
+def test_sample_bundle_covers_every_nested_message_type():
     """A field that the sample does not contain would never be mutated by the tests below."""
     covered = {(kind, name) for _, kind, name, _ in changes(VALID)}
     expected = {(kind, name) for kind in kinds_within(BlockBundle) for name in hints(kind)}
@@ -89,7 +87,7 @@ ERROR_FIELDS = {
 
 @pytest.mark.parametrize("level", LEVELS)
 @pytest.mark.parametrize("part", ERROR_FIELDS)
-def test_any_change_without_new_signatures_is_rejected(level: Level, part: str) -> None:
+def test_any_change_without_new_signatures_is_rejected(level, part):
     for path, _, _, changed in changes(VALID):
         if path.startswith(part + "."):
             error = error_of(level, changed)
@@ -99,7 +97,7 @@ def test_any_change_without_new_signatures_is_rejected(level: Level, part: str) 
 
 @pytest.mark.parametrize("level", few_of(LEVELS))
 @pytest.mark.parametrize("field", hints(ActionEnvelope))
-def test_changed_action_is_rejected_even_if_a_quorum_certifies_it(level: Level, field: str) -> None:
+def test_changed_action_is_rejected_even_if_a_quorum_certifies_it(level, field):
     """The validators can sign a new batch, block and certificate, but cannot forge the actor's signature."""
     for index, signed in enumerate(ACTIONS):
         for _, _, name, changed in changes(signed):
@@ -114,7 +112,7 @@ def test_changed_action_is_rejected_even_if_a_quorum_certifies_it(level: Level, 
 
 @pytest.mark.parametrize("field", hints(CertificateVote))
 @pytest.mark.parametrize("level", LEVELS)
-def test_certificate_with_one_changed_vote_is_rejected(level: Level, field: str) -> None:
+def test_certificate_with_one_changed_vote_is_rejected(level, field):
     votes = VALID.certificate.votes
     for index, vote in enumerate(votes):
         for _, _, name, changed in changes(vote):
@@ -146,7 +144,7 @@ class TestCertifiedWrongResults:
     """A quorum certifies receipts or events that differ from the execution. Replay must locate the wrong field."""
 
     @pytest.mark.parametrize("field", hints(Receipt))
-    def test_wrong_receipt_is_located_by_action_and_field(self, field: str) -> None:
+    def test_wrong_receipt_is_located_by_action_and_field(self, field):
         for index, receipts in with_each_item_changed(EXECUTION.receipts, field):
             root, _ = receipts_blob(receipts)
             bundle = recertified(VALID, receipts_root=root)
@@ -159,7 +157,7 @@ class TestCertifiedWrongResults:
             assert found.action_id == ACTIONS[index].action_id
 
     @pytest.mark.parametrize("field", hints(WorldEvent))
-    def test_wrong_event_is_located_by_action_and_field(self, field: str) -> None:
+    def test_wrong_event_is_located_by_action_and_field(self, field):
         for index, events in with_each_item_changed(EXECUTION.events, field):
             cut = segment_events(events, PARAMETERS.journal_events_per_segment)
             fields = {"event_root": cut.event_root, "journal_ref": cut.journal_ref, "segments": cut.segments}
@@ -170,7 +168,7 @@ class TestCertifiedWrongResults:
             assert (found.what, found.field) == ("event", field)
             assert found.action_id == EXECUTION.events[index].caused_by
 
-    def test_missing_or_extra_events_and_receipts_are_detected(self) -> None:
+    def test_missing_or_extra_events_and_receipts_are_detected(self):
         for events in (EXECUTION.events[:-1], (*EXECUTION.events, EXECUTION.events[-1])):
             found = first_difference(events, EXECUTION.receipts)
             assert "nothing" in (found.stated, found.executed)
@@ -178,7 +176,7 @@ class TestCertifiedWrongResults:
         assert (found.what, found.number, found.stated) == ("receipt", 1, "nothing")
         assert first_difference(EXECUTION.events, EXECUTION.receipts) is None
 
-    def test_missing_or_extra_event_is_attributed_to_its_action(self) -> None:
+    def test_missing_or_extra_event_is_attributed_to_its_action(self):
         place = next(index for index, event in enumerate(EXECUTION.events) if event.caused_by == ACTIONS[0].action_id)
         events = (*EXECUTION.events[:place], *EXECUTION.events[place + 1 :])
         found = first_difference(events, EXECUTION.receipts)
@@ -195,7 +193,7 @@ class TestStoredBlobs:
     def blobs(self) -> dict[str, bytes]:
         return {**CHAIN.blobs, **EXECUTION.blobs}
 
-    def test_changed_event_in_a_stored_segment_is_rejected(self) -> None:
+    def test_changed_event_in_a_stored_segment_is_rejected(self):
         for segment in VALID.block.segments:
             data = self.blobs()[segment.content_hash]
             for path, _, _, changed in changes(decode(EventSegment, data)):
@@ -204,7 +202,7 @@ class TestStoredBlobs:
                 events = (*changed.events, *EXECUTION.events)
                 assert event_root_of(events) != VALID.block.event_root, path
 
-    def test_changed_receipt_list_or_journal_has_a_different_content_id(self) -> None:
+    def test_changed_receipt_list_or_journal_has_a_different_content_id(self):
         for kind, reference in ((ReceiptList, VALID.block.receipts_root), (Journal, VALID.block.journal_ref)):
             for path, _, _, changed in changes(decode(kind, self.blobs()[reference])):
                 assert content_id(encode(changed)) != reference, path
@@ -213,10 +211,10 @@ class TestStoredBlobs:
         directories = [CHAIN.genesis.directory, SECOND]
         return chain_from_snapshot(CHAIN.genesis, bundle, directories=directories, fetch=blobs.__getitem__)
 
-    def test_unchanged_snapshot_restores_the_chain(self) -> None:
+    def test_unchanged_snapshot_restores_the_chain(self):
         assert self.restored(VALID, self.blobs()) == EXECUTION.chain_after(VALID.block)
 
-    def test_snapshot_manifest_with_any_changed_field_is_rejected(self) -> None:
+    def test_snapshot_manifest_with_any_changed_field_is_rejected(self):
         reference = VALID.block.snapshot_ref or ""
         manifest = decode(SnapshotManifest, self.blobs()[reference])
         for path, _, _, changed in changes(manifest):
@@ -231,7 +229,7 @@ class TestStoredBlobs:
             error = error_of(replay_bundle, bundle)
             assert (error.field if error else "") == "block.snapshot_ref", path
 
-    def test_snapshot_chunk_with_a_changed_key_or_value_is_rejected(self) -> None:
+    def test_snapshot_chunk_with_a_changed_key_or_value_is_rejected(self):
         reference = VALID.block.snapshot_ref or ""
         manifest = decode(SnapshotManifest, self.blobs()[reference])
         (chunk,) = manifest.chunks

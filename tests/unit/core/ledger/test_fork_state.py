@@ -1,14 +1,10 @@
 """Tests for forks: the state that a fork inherits from its parent world, and the validation of its genesis."""
 
-from __future__ import annotations
-
 import dataclasses
 import zlib
-from collections.abc import Callable
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import Value, decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, NewerFormat
@@ -100,7 +96,7 @@ def chain() -> Chain:
     return made
 
 
-def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agents(chain: Chain) -> None:
+def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agents(chain):
     genesis = fork_genesis(export_fork_state(chain.state))
     state, before = genesis_state(genesis), chain.state.tree
     changed = {key for key, value in {**dict(before.items()), **dict(state.items())}.items()} - {
@@ -115,7 +111,7 @@ def test_fork_inherits_agents_and_objects_but_not_membership_or_governance_agent
     assert DirectoryRecord.read(state, 1) != DirectoryRecord.read(before, 1)
 
 
-def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_ids(chain: Chain) -> None:
+def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_ids(chain):
     world = "other"
     actions = [
         action("ada", "agent.move", {"to": [5, 5]}, 2, world=world),
@@ -127,7 +123,7 @@ def test_agents_keep_their_keys_and_new_governance_can_reuse_governance_agent_id
     assert AgentRecord.read(after.tree, "ada").position == [5, 5]
 
 
-def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain, text_snapshot: SnapshotAssertion) -> None:
+def test_fork_with_the_world_id_of_its_parent_is_rejected(chain, text_snapshot):
     first = export_fork_state(chain.state)
     with pytest.raises(InvalidField) as caught:
         check_genesis(fork_genesis(first, name="aurora"))
@@ -135,7 +131,7 @@ def test_fork_with_the_world_id_of_its_parent_is_rejected(chain: Chain, text_sna
     assert caught.value.field == "world_id"
 
 
-def test_fork_can_be_forked_again(chain: Chain) -> None:
+def test_fork_can_be_forked_again(chain):
     after, _ = run_blocks(fork_genesis(export_fork_state(chain.state)), [], [])
     third = fork_genesis(export_fork_state(after), name="third")
     earlier = embedded_state(third)
@@ -143,7 +139,7 @@ def test_fork_can_be_forked_again(chain: Chain) -> None:
     assert genesis_state(third).get(b"object/lamp") == chain.state.tree.get(b"object/lamp")
 
 
-def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis(text_snapshot: SnapshotAssertion) -> None:
+def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis(text_snapshot):
     chain = module_world()
     first, moved = export_fork_state(chain.state), [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
     same, _ = run_blocks(fork_genesis(first), moved, sandbox=a_sandbox())
@@ -159,7 +155,7 @@ def test_module_keeps_its_state_in_a_fork_and_can_be_upgraded_by_the_genesis(tex
     assert caught.value.remedy == text_snapshot
 
 
-def test_fork_can_add_modules_to_a_world_without_modules(chain: Chain) -> None:
+def test_fork_can_add_modules_to_a_world_without_modules(chain):
     moved = [action("ada", "agent.move", {"to": [7, 7]}, 50, world="other")]
     after, _ = run_blocks(
         fork_genesis(export_fork_state(chain.state), genesis_module(module_manifest(), CODE)),
@@ -169,27 +165,27 @@ def test_fork_can_add_modules_to_a_world_without_modules(chain: Chain) -> None:
     assert ModuleStateRecord.read(after.tree, "counter") == ModuleStateRecord(b"1")
 
 
-def test_a_fork_inherits_the_state_limit_unless_its_genesis_sets_one(chain: Chain) -> None:
+def test_a_fork_inherits_the_state_limit_unless_its_genesis_sets_one(chain):
     limited = chain_from_genesis(fork_genesis(export_fork_state(chain.state), max_state_bytes=MIN_STATE_LIMIT))
     first = export_fork_state(limited)
     for fields, limit in (({}, MIN_STATE_LIMIT), ({"rules": 3}, MIN_STATE_LIMIT), ({"max_state_bytes": 2**30}, 2**30)):
         assert state_limit(genesis_state(fork_genesis(first, name="third", **fields))) == limit
 
 
-def test_a_fork_of_a_large_state_is_not_full(chain: Chain, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fork_of_a_large_state_is_not_full(chain, monkeypatch):
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", 100)
     tree = genesis_state(fork_genesis(export_fork_state(chain.state)))
     assert state_limit(tree) > capacity.state_size(tree) > 100
 
 
-def test_a_fork_inherits_the_seed_and_the_fuel_limit_unless_its_genesis_sets_them(chain: Chain) -> None:
+def test_a_fork_inherits_the_seed_and_the_fuel_limit_unless_its_genesis_sets_them(chain):
     parent = chain_from_genesis(fork_genesis(export_fork_state(chain.state), random_seed="7", fuel_limit=10**8))
     for fields, seed, limit in (({}, "7", 10**8), ({"random_seed": "8", "fuel_limit": 10**7}, "8", 10**7)):
         tree = genesis_state(fork_genesis(export_fork_state(parent), name="third", **fields))
         assert (SeedRecord.read(tree), fuel_limit_of(tree)) == (SeedRecord(seed_digest(seed)), limit)
 
 
-def test_only_a_world_like_an_in_process_one_can_set_or_inherit_a_large_fuel_limit(chain: Chain) -> None:
+def test_only_a_world_like_an_in_process_one_can_set_or_inherit_a_large_fuel_limit(chain):
     large = fork_genesis(export_fork_state(chain.state), fuel_limit=10**13)
     heir = fork_genesis(export_fork_state(chain_from_genesis(large)), name="third")
     check_genesis(heir)
@@ -216,7 +212,7 @@ def test_only_a_world_like_an_in_process_one_can_set_or_inherit_a_large_fuel_lim
         (6, "fuel_limit", 10**13 + 1),
     ],
 )
-def test_a_genesis_with_an_invalid_setting_is_refused(chain: Chain, rules: int, name: str, value: Any) -> None:
+def test_a_genesis_with_an_invalid_setting_is_refused(chain, rules, name, value):
     with pytest.raises(InvalidField, match=rf"parameters\.{name}"):
         check_genesis(fork_genesis(export_fork_state(chain.state), rules=rules, **{name: value}))
 
@@ -227,7 +223,7 @@ def export_with_records(chain: Chain, *records: tuple[Record, str | int]) -> Fir
     return export_fork_state(dataclasses.replace(chain.state, tree=tree, state_root=tree.root))
 
 
-def test_capabilities_keep_their_remaining_lifetime_and_lose_their_receipt_signers(chain: Chain) -> None:
+def test_capabilities_keep_their_remaining_lifetime_and_lose_their_receipt_signers(chain):
     grants = {"ever": 0, "long": 12, "over": chain.state.height}
     first = export_with_records(
         chain, *[(CapabilityRecord(["mail.*"], last, ["ada"]), name) for name, last in grants.items()]
@@ -241,7 +237,7 @@ def test_capabilities_keep_their_remaining_lifetime_and_lose_their_receipt_signe
 
 
 @pytest.mark.parametrize("last", [0, 40])
-def test_pending_effects_of_the_parent_expire_in_the_fork(chain: Chain, last: int) -> None:
+def test_pending_effects_of_the_parent_expire_in_the_fork(chain, last):
     effect = EffectRecord("post", "mail.send", 2, "ever", "0" * 64, last)
     records: list[tuple[Record, str | int]] = [(effect, 7), (EffectCount(8, 1), "")]
     first = export_with_records(chain, *records)
@@ -254,13 +250,13 @@ def test_pending_effects_of_the_parent_expire_in_the_fork(chain: Chain, last: in
     assert not [*after.tree.items(b"effect-due/"), *after.tree.items(b"effect/")]
 
 
-def test_beat_counter_continues_in_a_fork_with_beats(chain: Chain) -> None:
+def test_beat_counter_continues_in_a_fork_with_beats(chain):
     first = export_with_records(chain, (BeatRecord(41, 500, 100), ""))
     assert BeatRecord.read(genesis_state(fork_genesis(first, beat_ms=200))) == BeatRecord(41, 9_200, 200)
     assert BeatRecord.read(genesis_state(fork_genesis(first))) is None
 
 
-def test_fork_can_keep_protocol_version_0(text_snapshot: SnapshotAssertion) -> None:
+def test_fork_can_keep_protocol_version_0(text_snapshot):
     chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=0)))
     first = export_fork_state(chain.state)
     assert RulesRecord.read(genesis_state(fork_genesis(first, rules=FORK_VERSION))) is None
@@ -269,7 +265,7 @@ def test_fork_can_keep_protocol_version_0(text_snapshot: SnapshotAssertion) -> N
     assert str(caught.value) == text_snapshot
 
 
-def test_fork_migrates_an_older_state_to_the_latest_protocol_version() -> None:
+def test_fork_migrates_an_older_state_to_the_latest_protocol_version():
     """Protocol version 0 keeps the code of every module version. Later ones need only the active and previous one."""
     codes = [CODE, padded_code(len(CODE) + 20_000), padded_code(len(CODE) + 30_000)]
     versions = [
@@ -291,9 +287,7 @@ def test_fork_migrates_an_older_state_to_the_latest_protocol_version() -> None:
     assert uses(0, FORK_VERSION) == uses(MAX_PROTOCOL_VERSION, MAX_PROTOCOL_VERSION) == ([0, 1, 1], [content_id(CODE)])
 
 
-def test_state_with_a_newer_protocol_version_is_not_reported_as_corrupt(
-    chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+def test_state_with_a_newer_protocol_version_is_not_reported_as_corrupt(chain, text_snapshot):
     with pytest.raises(NewerFormat) as caught:
         check_genesis(fork_genesis(export_with_records(chain, (RulesRecord(MAX_PROTOCOL_VERSION + 1), ""))))
     assert str(caught.value) == text_snapshot
@@ -316,22 +310,18 @@ def repacked(first: FirstState, data: bytes) -> FirstState:
         pytest.param(lambda first: repacked(first, bytes(MAX_STATE_BYTES + 1)), id="too-large"),
     ],
 )
-def test_genesis_with_a_corrupt_or_mislabeled_parent_state_is_rejected(
-    chain: Chain, change: Callable[[FirstState], FirstState], text_snapshot: SnapshotAssertion
-) -> None:
+def test_genesis_with_a_corrupt_or_mislabeled_parent_state_is_rejected(chain, change, text_snapshot):
     with pytest.raises(AgentWorldError) as caught:
         check_genesis(fork_genesis(change(export_fork_state(chain.state))))
     assert f"{caught.value.code}: {caught.value}" == text_snapshot
 
 
-def test_genesis_with_a_parent_state_that_is_not_cbor_is_rejected(chain: Chain) -> None:
+def test_genesis_with_a_parent_state_that_is_not_cbor_is_rejected(chain):
     with pytest.raises(AgentWorldError, match=r"CBOR|encoding|state_chunk"):
         check_genesis(fork_genesis(repacked(export_fork_state(chain.state), b"x")))
 
 
-def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(
-    chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(chain, text_snapshot):
     genesis = fork_genesis(export_fork_state(chain.state), genesis_module(module_manifest(), CODE))
     modules, state = split_modules(genesis.modules)
     check_genesis(genesis)
@@ -348,7 +338,7 @@ def test_parent_state_must_follow_the_modules_and_match_the_protocol_version(
         assert str(caught.value) == text_snapshot
 
 
-def test_a_fork_keeps_a_ban_even_if_it_replaces_all_keys_and_deletes_the_remaining_objects() -> None:
+def test_a_fork_keeps_a_ban_even_if_it_replaces_all_keys_and_deletes_the_remaining_objects():
     parent = Chain()
     parent.commit(register("ada"), register("eve"), action("eve", "object.create", {"object_id": "a", "data": 1}, 1))
     commit_agent_keys(parent, {"eve": None})

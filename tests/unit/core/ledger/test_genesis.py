@@ -1,7 +1,5 @@
 """Tests for validating a genesis and starting a chain from it."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for modules in the genesis, which run from block 1 and can be upgraded by proposals."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from pathlib import Path

@@ -1,7 +1,5 @@
 """Tests for verifying a peer's announcement of its chain head."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

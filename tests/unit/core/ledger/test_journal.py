@@ -1,7 +1,5 @@
 """Tests for splitting a block's events into journal segments and reading them back."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

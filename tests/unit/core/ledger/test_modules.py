@@ -1,7 +1,5 @@
 """Tests for replaying and restoring a chain with modules, whose blocks need a sandbox to execute."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

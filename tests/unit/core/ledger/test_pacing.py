@@ -1,7 +1,5 @@
 """A proposer sizes its blocks from the previous ones, and steps down only when it is persistently slow."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 
 import pytest
@@ -23,7 +21,7 @@ def record(
     return sizer.limit
 
 
-def test_the_next_block_is_sized_for_the_target_time() -> None:
+def test_the_next_block_is_sized_for_the_target_time():
     sizer = BlockSizer()
     assert sizer.limit is None
     assert record(sizer, 100, waiting=5000, ms=2 * TARGET_MS) == 50
@@ -33,11 +31,11 @@ def test_the_next_block_is_sized_for_the_target_time() -> None:
     assert record(sizer, 1, waiting=1, ms=TARGET_MS // 2) is None
 
 
-def test_a_slow_block_limits_the_next_one_even_if_it_took_all_actions() -> None:
+def test_a_slow_block_limits_the_next_one_even_if_it_took_all_actions():
     assert record(BlockSizer(), 2800, waiting=2800, ms=2 * TARGET_MS) == 1400
 
 
-def test_a_few_expensive_actions_do_not_shrink_the_first_block_of_the_next_burst() -> None:
+def test_a_few_expensive_actions_do_not_shrink_the_first_block_of_the_next_burst():
     sizer = BlockSizer()
     assert record(sizer, 2, waiting=2, capacity=3) is None
     assert record(sizer, 500, waiting=500, capacity=1000) == 950
@@ -45,7 +43,7 @@ def test_a_few_expensive_actions_do_not_shrink_the_first_block_of_the_next_burst
     assert record(sizer, 500, waiting=500, capacity=None) is None
 
 
-def test_after_an_overflow_blocks_grow_slowly_at_first_and_then_double() -> None:
+def test_after_an_overflow_blocks_grow_slowly_at_first_and_then_double():
     sizer = BlockSizer()
     limits = [record(sizer, 2, waiting=64, overflowed=True)]
     while limits[-1] is not None:
@@ -63,23 +61,23 @@ def step_downs(*, every_ms: int, until_ms: int, wall_ms: int, cpu_ms: int, error
     ]
 
 
-def test_starved_leader_steps_down_at_most_once_per_interval() -> None:
+def test_starved_leader_steps_down_at_most_once_per_interval():
     times = step_downs(every_ms=1000, until_ms=400_000, wall_ms=500, cpu_ms=20)
     assert times == [SLOW_FOR_MS, SLOW_FOR_MS + STEP_DOWN_INTERVAL_MS]
 
 
-def test_a_leader_that_keeps_setting_actions_aside_steps_down() -> None:
+def test_a_leader_that_keeps_setting_actions_aside_steps_down():
     assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=2000, cpu_ms=2000, error=DeadlineExceeded()) == [
         SLOW_FOR_MS
     ]
 
 
-def test_a_leader_with_a_broken_sandbox_steps_down_immediately() -> None:
+def test_a_leader_with_a_broken_sandbox_steps_down_immediately():
     assert step_downs(every_ms=2000, until_ms=60_000, wall_ms=1, cpu_ms=1, error=SandboxFault("no memory")) == [0]
 
 
 @pytest.mark.slow
-def test_leader_does_not_step_down_when_busy_or_after_rare_or_short_delays() -> None:
+def test_leader_does_not_step_down_when_busy_or_after_rare_or_short_delays():
     assert step_downs(every_ms=1000, until_ms=400_000, wall_ms=900, cpu_ms=800) == []
     assert step_downs(every_ms=60_000, until_ms=4_000_000, wall_ms=900, cpu_ms=10) == []
     assert step_downs(every_ms=100, until_ms=400_000, wall_ms=80, cpu_ms=2) == []

@@ -1,7 +1,5 @@
 """Tests for speculative execution of a previewed block. Its result is reused only if the proposal is identical."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
@@ -40,7 +38,7 @@ def run_early(
 
 
 @pytest.mark.parametrize("has_snapshot", [False, True])
-def test_the_previewed_block_is_not_executed_again(proposer: Proposer, has_snapshot: bool) -> None:
+def test_the_previewed_block_is_not_executed_again(proposer, has_snapshot):
     if has_snapshot:
         proposer.chain.commit()
     jobs, state = proposer.jobs({}, {}), proposer.chain.state
@@ -53,7 +51,7 @@ def test_the_previewed_block_is_not_executed_again(proposer: Proposer, has_snaps
 
 
 @pytest.mark.parametrize("change", ["fewer actions", "order", "time", "parent", "directory"])
-def test_block_that_differs_from_the_preview_is_executed(proposer: Proposer, change: str) -> None:
+def test_block_that_differs_from_the_preview_is_executed(proposer, change):
     jobs = proposer.jobs({}, {})
     early, state = run_early(proposer, jobs), proposer.chain.state
     chosen = header(state)
@@ -70,7 +68,7 @@ def test_block_that_differs_from_the_preview_is_executed(proposer: Proposer, cha
     assert check_block(state, block, batch, early=early) == execution
 
 
-def test_wrong_state_root_is_rejected_even_if_the_preview_matched(proposer: Proposer) -> None:
+def test_wrong_state_root_is_rejected_even_if_the_preview_matched(proposer):
     jobs, state = proposer.jobs({}), proposer.chain.state
     block, batch, _ = make_block(state, jobs, header(state), signer("a"))
     wrong = resign(dataclasses.replace(block, state_root="a" * 64), "a")
@@ -78,7 +76,7 @@ def test_wrong_state_root_is_rejected_even_if_the_preview_matched(proposer: Prop
         check_block(state, wrong, batch, early=run_early(proposer, jobs))
 
 
-def test_a_forged_action_is_not_executed(proposer: Proposer) -> None:
+def test_a_forged_action_is_not_executed(proposer):
     (job,) = proposer.jobs({})
     with pytest.raises(InvalidSignature):
         run_early(proposer, (dataclasses.replace(job, signature=bytes(64)),))
@@ -86,28 +84,28 @@ def test_a_forged_action_is_not_executed(proposer: Proposer) -> None:
 
 
 @pytest.mark.parametrize("cost", [{"ms": 100}, {"ms": 60_000}, {"fuel": ALL_FUEL}])
-def test_a_block_that_the_proposer_would_cut_is_abandoned(proposer: Proposer, cost: dict[str, Any]) -> None:
+def test_a_block_that_the_proposer_would_cut_is_abandoned(proposer, cost):
     assert run_early(proposer, proposer.jobs(*[cost] * 30)) is None
     assert proposer.sandbox.cpu_ms <= DEADLINE_MS + TARGET_MS + 100
 
 
-def test_a_block_that_the_proposer_would_finish_after_the_deadline_is_not_abandoned(proposer: Proposer) -> None:
+def test_a_block_that_the_proposer_would_finish_after_the_deadline_is_not_abandoned(proposer):
     assert run_early(proposer, proposer.jobs(*[{"ms": 50}] * ((DEADLINE_MS + TARGET_MS) // 50))) is not None
 
 
-def test_early_execution_finishes_on_a_validator_that_is_short_of_cpu(proposer: Proposer) -> None:
+def test_early_execution_finishes_on_a_validator_that_is_short_of_cpu(proposer):
     proposer.sandbox.slowdown = 25
     assert run_early(proposer, proposer.jobs(*[{"ms": 2}] * 50)) is not None
     assert proposer.sandbox.wall_ms > 2 * DEADLINE_MS
 
 
-def test_a_cancelled_execution_stops_after_the_current_action(proposer: Proposer) -> None:
+def test_a_cancelled_execution_stops_after_the_current_action(proposer):
     outcome = set_at_the_first_call(proposer, "is_cancelled")
     assert run_early(proposer, proposer.jobs(*[{"ms": 10}] * 5), outcome=outcome) is None
     assert proposer.sandbox.cpu_ms == 10
 
 
-def test_the_time_limit_ends_when_the_block_is_proposed(proposer: Proposer) -> None:
+def test_the_time_limit_ends_when_the_block_is_proposed(proposer):
     outcome = set_at_the_first_call(proposer, "is_proposed")
     assert run_early(proposer, proposer.jobs(*[{"ms": 100}] * 30), outcome=outcome) is not None
 

@@ -1,7 +1,5 @@
 """Tests for rekeying: governance alone replaces the validators of a world after they have lost their keys."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Tests for restoring a chain from a snapshot."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

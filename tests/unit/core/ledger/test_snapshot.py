@@ -1,7 +1,5 @@
 """Tests for building incremental state snapshots and restoring them."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 

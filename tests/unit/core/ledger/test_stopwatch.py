@@ -1,7 +1,5 @@
 """The running time that a proposer states, and the estimate that a gateway gives to a countdown."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.ledger.stopwatch import Activity, Sample, Stopwatch

@@ -1,7 +1,5 @@
 """Tests for validating received blocks, with and without executing them."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The work of an action covers all that it causes, and nothing that other actions or the beat cause."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.ledger.deadline import TIMEOUT_MS

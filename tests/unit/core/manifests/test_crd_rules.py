@@ -1,14 +1,11 @@
 """Tests that local validation rejects the same manifests as a Kubernetes API server with our CRDs."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_core.manifests.crd_rules import crd_violations
 from agentworld_core.manifests.resources import World, parse_manifest
-from tests.chart.cases import CASES, LARGEST, Case, sinks, validator, world
+from tests.chart.cases import CASES, LARGEST, sinks, validator, world
 
 # Local validation reads an empty string as the default value, because templates render unset values that way.
 EMPTY_STRING_CASES = ("revoked for no reason",)
@@ -24,7 +21,7 @@ def violations_of(manifest: dict[str, object]) -> str:
 
 @pytest.mark.quick
 @pytest.mark.parametrize("case", CREATION_CASES, ids=lambda case: case.name)
-def test_manifest_validation_matches_the_api_server(case: Case) -> None:
+def test_manifest_validation_matches_the_api_server(case):
     """The tests in ``tests/chart`` ensure that every CRD rule is violated by at least one case."""
     assert bool(violations_of(case.manifest)) == bool(case.violates), violations_of(case.manifest)
 
@@ -41,18 +38,16 @@ def test_manifest_validation_matches_the_api_server(case: Case) -> None:
     ],
     ids=["image tag", "variable name", "size as a number"],
 )
-def test_fields_passed_through_to_kubernetes_are_validated(
-    manifest: dict[str, object], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_fields_passed_through_to_kubernetes_are_validated(manifest, field, text_snapshot):
     assert violations_of(manifest).startswith(f"{field}: ")
     assert violations_of(manifest) == text_snapshot
 
 
-def test_valid_node_selector_is_accepted() -> None:
+def test_valid_node_selector_is_accepted():
     assert violations_of(validator(nodeSelector={"disk": "ssd"})) == ""
 
 
-def test_uppercase_url_scheme_is_accepted_and_lowercased() -> None:
+def test_uppercase_url_scheme_is_accepted_and_lowercased():
     manifest = sinks({"webhook": {"url": "HTTPS://Pager.example/Hook"}})
     assert violations_of(manifest) == ""
     resource = parse_manifest(manifest)
@@ -60,7 +55,7 @@ def test_uppercase_url_scheme_is_accepted_and_lowercased() -> None:
     assert [web.url for web in resource.spec.revocation.delivery.web_sinks] == ["https://Pager.example/Hook"]
 
 
-def test_error_does_not_reveal_a_password_in_a_url(text_snapshot: SnapshotAssertion) -> None:
+def test_error_does_not_reveal_a_password_in_a_url(text_snapshot):
     says = violations_of(sinks({"webhook": {"url": "https://me:GEHEIM@pager.example/"}}))
     assert "secretRef" in says
     assert says == text_snapshot

@@ -1,9 +1,6 @@
 """Tests for the validation of a World's object store settings."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import InvalidManifest
 from tests.unit.core.manifests.samples import world
@@ -20,9 +17,7 @@ from tests.unit.core.manifests.samples import world
         pytest.param({"bucket": "worlds", "accessKey": "x"}, "accessKey", id="unknown field"),
     ],
 )
-def test_invalid_object_store_is_rejected_without_revealing_credentials(
-    store: dict[str, object], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_invalid_object_store_is_rejected_without_revealing_credentials(store, field, text_snapshot):
     with pytest.raises(InvalidManifest) as caught:
         world(storage={"objectStore": store})
     assert caught.value.field == f"spec.storage.objectStore.{field}"
@@ -31,7 +26,7 @@ def test_invalid_object_store_is_rejected_without_revealing_credentials(
 
 
 @pytest.mark.parametrize("storage", [{}, {"objectStore": {"bucket": "worlds"}}])
-def test_pruning_requires_a_bucket_that_nodes_can_write_to(storage: dict[str, object]) -> None:
+def test_pruning_requires_a_bucket_that_nodes_can_write_to(storage):
     with pytest.raises(InvalidManifest) as caught:
         world(storage={**storage, "pruneToBucket": True})
     assert caught.value.field == "spec.storage.pruneToBucket"

@@ -2,7 +2,6 @@
 
 import copy
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -15,7 +14,7 @@ from tests.unit.core.manifests.samples import key, manifest, validator, world
 ROOT = Path(__file__).parents[4]
 
 
-def test_minimal_world_gets_default_values() -> None:
+def test_minimal_world_gets_default_values():
     spec = world(validators={"replicas": 4}).spec
     assert (spec.world_id, spec.validators.replicas, spec.deletion_policy) == ("aurora", 4, "Retain")
     assert (spec.consensus.fault_model, spec.sequencer.retry_period_ms) == ("Byzantine", 2_000)
@@ -29,12 +28,12 @@ def test_minimal_world_gets_default_values() -> None:
     assert (spec.replay.interval_ms, spec.revocation.delivery.max_backoff_ms) == (60_000, 300_000)
 
 
-def test_resource_docs_contain_the_minimal_example() -> None:
+def test_resource_docs_contain_the_minimal_example():
     example = (ROOT / "examples" / "kubernetes" / "world.yaml").read_text(encoding="utf-8")
     assert example.rstrip() in (ROOT / "docs/reference/custom-resources.md").read_text(encoding="utf-8")
 
 
-def test_minimal_validator_and_key_get_default_values() -> None:
+def test_minimal_validator_and_key_get_default_values():
     spec = validator("aurora-0").spec
     assert (spec.validator_id, spec.weight, spec.roles) == ("aurora-0", 1, ("validator", "storage"))
     assert (spec.suspend, spec.drain, spec.storage.size) == (False, False, "10Gi")
@@ -101,14 +100,14 @@ def test_minimal_validator_and_key_get_default_values() -> None:
         ),
     ],
 )
-def test_violation_names_the_invalid_field(kind: str, spec: dict[str, Any], field: str) -> None:
+def test_violation_names_the_invalid_field(kind, spec, field):
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(manifest(kind, "thing", spec))
     assert [violation.field for violation in caught.value.violations] == [field]
     assert field in str(caught.value)
 
 
-def test_all_violations_are_collected() -> None:
+def test_all_violations_are_collected():
     spec = {"worldId": "NO", "paused": "yes", "sequencer": {"retryPeriod": "1y"}, "nonsense": 1}
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(manifest("World", "aurora", spec))
@@ -130,19 +129,19 @@ def test_all_violations_are_collected() -> None:
         ({"apiVersion": "agentworld.dev/v1alpha1", "kind": "World", "metadata": {"name": "a"}, "data": {}}, "data"),
     ],
 )
-def test_invalid_api_version_kind_name_or_top_level_field_is_rejected(broken: dict[str, Any], field: str) -> None:
+def test_invalid_api_version_kind_name_or_top_level_field_is_rejected(broken, field):
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(broken)
     assert caught.value.violations[0].field == field
 
 
 @pytest.mark.parametrize("junk", [None, [], "World", 7])
-def test_manifest_that_is_not_a_mapping_is_rejected(junk: object) -> None:
+def test_manifest_that_is_not_a_mapping_is_rejected(junk):
     with pytest.raises(InvalidManifest):
         parse_manifest(junk)
 
 
-def test_metadata_set_by_the_api_server_is_parsed() -> None:
+def test_metadata_set_by_the_api_server_is_parsed():
     given = manifest(
         "World", "aurora", {}, uid="u", generation=7, deletionTimestamp="2026-01-01T00:00:00Z", managedFields=[]
     )
@@ -159,7 +158,7 @@ def test_metadata_set_by_the_api_server_is_parsed() -> None:
         ("MembershipKey", {"world": "w", "validator": "v", "algorithm": "Ed25519"}, {"world": "w", "validator": "v"}),
     ],
 )
-def test_retired_fields_are_discarded(kind: str, stored: dict[str, Any], current: dict[str, Any]) -> None:
+def test_retired_fields_are_discarded(kind, stored, current):
     given, expected = manifest(kind, "w", stored), manifest(kind, "w", current)
     before = copy.deepcopy(given)
     assert without_retired_fields(given) == expected
@@ -175,13 +174,13 @@ def test_retired_fields_are_discarded(kind: str, stored: dict[str, Any], current
         ("World", {"storage": "snapshotChunkBytes"}, "spec.storage"),
     ],
 )
-def test_a_retired_name_is_discarded_only_at_its_place(kind: str, spec: dict[str, Any], field: str) -> None:
+def test_a_retired_name_is_discarded_only_at_its_place(kind, spec, field):
     with pytest.raises(InvalidManifest) as caught:
         parse_manifest(manifest(kind, "w", spec))
     assert caught.value.field == field
 
 
-def test_ineffective_fields_are_reported_only_when_set() -> None:
+def test_ineffective_fields_are_reported_only_when_set():
     assert ineffective_fields(world(gateway={"rateLimit": {"requestsPerSecond": 5}})) == []
     genesis = {
         "modules": [{"moduleId": "m", "version": "1", "artifact": {"blob": "0" * 64}}],
@@ -202,5 +201,5 @@ def test_ineffective_fields_are_reported_only_when_set() -> None:
         (ImageSpec(repository="mine", tag="3", digest="sha256:cd"), "mine@sha256:cd"),
     ],
 )
-def test_image_spec_overrides_the_default_image(image: ImageSpec, expected: str) -> None:
+def test_image_spec_overrides_the_default_image(image, expected):
     assert image.reference("reg:5000/node:1") == expected

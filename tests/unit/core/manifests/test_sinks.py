@@ -1,9 +1,6 @@
 """Tests for alert sinks in a World. Unusable URLs are rejected, and errors never quote a URL, which may be secret."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import InvalidManifest
 from tests.unit.core.manifests.samples import world
@@ -23,9 +20,7 @@ from tests.unit.core.manifests.samples import world
         pytest.param({"log": {}, "event": {}}, "", id="two types"),
     ],
 )
-def test_invalid_sink_is_rejected_without_revealing_its_url(
-    sink: object, subfield: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_invalid_sink_is_rejected_without_revealing_its_url(sink, subfield, text_snapshot):
     with pytest.raises(InvalidManifest) as caught:
         world(revocation={"delivery": {"sinks": [sink]}})
     assert caught.value.field == f"spec.revocation.delivery.sinks[0]{subfield}"
@@ -43,6 +38,6 @@ def test_invalid_sink_is_rejected_without_revealing_its_url(
         "http://bücher.example/a b",
     ],
 )
-def test_valid_webhook_urls_are_accepted_unchanged(url: str) -> None:
+def test_valid_webhook_urls_are_accepted_unchanged(url):
     sink = {"webhook": {"url": url}}
     assert world(revocation={"delivery": {"sinks": [sink]}}).spec.revocation.delivery.web_sinks[0].url == url

@@ -1,7 +1,5 @@
 """Tests for the hash chain of the audit log, which exposes the first changed, removed or inserted entry."""
 
-from __future__ import annotations
-
 import json
 from typing import Any
 
@@ -43,7 +41,7 @@ def count_valid(lines: list[bytes], genesis: str = "") -> int:
     return len(lines)
 
 
-def test_chain_verifies_from_the_genesis_or_from_any_later_entry() -> None:
+def test_chain_verifies_from_the_genesis_or_from_any_later_entry():
     lines = chain_of(5)
     assert count_valid(lines, GENESIS) == count_valid(lines) == 5
     assert count_valid(lines[2:], GENESIS) == 3, "a node removes old entries"
@@ -64,18 +62,18 @@ def test_chain_verifies_from_the_genesis_or_from_any_later_entry() -> None:
         lambda lines: lines.__setitem__(3, b"1"),
     ],
 )
-def test_verification_stops_at_the_first_tampered_entry(spoil: Any) -> None:
+def test_verification_stops_at_the_first_tampered_entry(spoil):
     lines = chain_of(5)
     spoil(lines)
     assert count_valid(lines) == 3
 
 
-def test_unknown_fields_are_accepted_and_covered_by_the_hash() -> None:
+def test_unknown_fields_are_accepted_and_covered_by_the_hash():
     line = to_line(AuditChain(GENESIS).add(entry_fields(colour="red")))
     assert count_valid([line]) == 1
     assert count_valid([line.replace(b"red", b"tan")]) == 0
 
 
-def test_entry_with_a_float_is_invalid() -> None:
+def test_entry_with_a_float_is_invalid():
     entry = json.loads(chain_of(1)[0])
     assert not is_entry(to_line({**entry, "about": {"epoch": 1.5}}))

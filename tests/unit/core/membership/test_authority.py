@@ -1,11 +1,8 @@
 """Tests that only governance can change the membership, and neither the validators nor a block's proposer."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import AgentWorldError, InvalidSignature, Unauthorized
 from agentworld_core.membership.directory import (
@@ -39,15 +36,13 @@ def with_e(current: Directory) -> Directory:
 
 
 @pytest.mark.parametrize("signers", [(), ("a",), ("a", "b", "c", "d"), ("e",)])
-def test_validator_signatures_cannot_add_a_member(signers: tuple[str, ...]) -> None:
+def test_validator_signatures_cannot_add_a_member(signers):
     with pytest.raises(Unauthorized):
         check_next_directory(FOUR, signed(with_e(FOUR), *signers))
     check_next_directory(FOUR, signed(with_e(FOUR), "gov"))
 
 
-def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything(text_snapshot):
     current = first_directory({"a": 1}, governance=("g1", "g2", "g3"), threshold=2)
     taken_over = [key_entry(signer("g1").public_key, 1)]
     for changes in (
@@ -65,7 +60,7 @@ def test_one_governance_key_below_the_threshold_cannot_change_or_revoke_anything
     check_revocation(statement(signer("g1").key_id, "g2", "g3"), current)
 
 
-def test_signatures_copied_from_other_documents_are_rejected() -> None:
+def test_signatures_copied_from_other_documents_are_rejected():
     current = first_directory({"a": 1}, governance=("g1", "g2", "g3"), threshold=2)
     one, other = (successor(current, DirectoryChanges(reason=why), "g1", "g2") for why in ("one", "other"))
     said, meant = (statement(signer(name).key_id, "g1", "g2") for name in ("x", "y"))
@@ -82,7 +77,7 @@ def test_signatures_copied_from_other_documents_are_rejected() -> None:
             check_revocation(dataclasses.replace(said, signatures=signatures), current)
 
 
-def test_proposer_cannot_add_a_member_through_its_block() -> None:
+def test_proposer_cannot_add_a_member_through_its_block():
     chain = Chain()
     first = chain.state.directory_at(1)
     chain.commit(term=3)
@@ -93,7 +88,7 @@ def test_proposer_cannot_add_a_member_through_its_block() -> None:
     assert chain.state.directory_at(4) == first, "writing in a term makes nobody a member and changes no weight"
 
 
-def test_pending_change_delays_the_next_one_until_it_is_active() -> None:
+def test_pending_change_delays_the_next_one_until_it_is_active():
     wanted = [WantedMember(item, synced=True) for item in (*FOUR.members, member("e"), member("f"))]
     five = with_e(FOUR)
     assert plan_members(wanted, FOUR, five) == Wait("DirectoryPending")
@@ -103,7 +98,7 @@ def test_pending_change_delays_the_next_one_until_it_is_active() -> None:
 
 
 @pytest.mark.parametrize("name", ["", " ", "Not an id", "a" * 300])
-def test_invalid_member_id_is_rejected(name: str) -> None:
+def test_invalid_member_id_is_rejected(name):
     """Such a directory cannot even be encoded or decoded."""
     wrong = dataclasses.replace(member("e"), member_id=name)
     with pytest.raises(AgentWorldError) as caught:

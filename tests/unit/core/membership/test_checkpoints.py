@@ -1,7 +1,5 @@
 """Tests for revocation checkpoints: signature checks, and the choice of the newer one despite clock skew."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -19,7 +17,7 @@ def signed_checkpoint(name: str = "a", *, at: int = HOUR, by: str = "", world: s
     return sign(RevocationCheckpoint(world, name, at, 0, "0" * 64, "", b""), signer(by or name))
 
 
-def test_checkpoint_must_be_signed_with_a_valid_key_of_its_own_member() -> None:
+def test_checkpoint_must_be_signed_with_a_valid_key_of_its_own_member():
     check_checkpoint(signed_checkpoint(), MEMBERS, ())
     refused: list[tuple[RevocationCheckpoint, type[AgentWorldError]]] = [
         (signed_checkpoint(world="another"), WrongWorld),
@@ -35,7 +33,7 @@ def test_checkpoint_must_be_signed_with_a_valid_key_of_its_own_member() -> None:
         check_checkpoint(signed_checkpoint(), MEMBERS, {signer("a").key_id})
 
 
-def test_future_dated_checkpoint_is_superseded_after_the_clock_is_corrected() -> None:
+def test_future_dated_checkpoint_is_superseded_after_the_clock_is_corrected():
     held = Checkpoints()
     held.add(signed_checkpoint(at=2 * HOUR))
     assert not held.is_newer(signed_checkpoint(at=2 * HOUR), HOUR)
@@ -47,7 +45,7 @@ def test_future_dated_checkpoint_is_superseded_after_the_clock_is_corrected() ->
     )
 
 
-def test_checkpoints_from_a_slow_clock_are_accepted_before_and_after_correction() -> None:
+def test_checkpoints_from_a_slow_clock_are_accepted_before_and_after_correction():
     held = Checkpoints()
     for at in (HOUR, HOUR + 1000, 2 * HOUR + 2000):
         assert held.is_newer(signed_checkpoint(at=at), 2 * HOUR)

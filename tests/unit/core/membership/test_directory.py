@@ -1,11 +1,8 @@
 """Tests for the membership directory: quorum sizes, and validation of the first and later epochs."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import (
     AgentWorldError,
@@ -49,12 +46,12 @@ FOUR = {"a": 1, "b": 1, "c": 1, "d": 1}
     ("total", "byzantine", "crash"),
     [(1, 1, 1), (2, 2, 2), (3, 3, 2), (4, 3, 3), (5, 4, 3), (6, 5, 4), (7, 5, 4), (9, 7, 5), (100, 67, 51)],
 )
-def test_quorum_is_strictly_more_than_two_thirds_or_half_of_the_weight(total: int, byzantine: int, crash: int) -> None:
+def test_quorum_is_strictly_more_than_two_thirds_or_half_of_the_weight(total, byzantine, crash):
     assert quorum_weight(first_directory({"a": total})) == byzantine
     assert quorum_weight(first_directory({"a": total}, fault_model=CRASH)) == crash
 
 
-def test_two_quorums_overlap_in_more_than_the_faulty_weight() -> None:
+def test_two_quorums_overlap_in_more_than_the_faulty_weight():
     for total in range(1, 200):
         directory = first_directory({"a": total})
         quorum = quorum_weight(directory)
@@ -63,7 +60,7 @@ def test_two_quorums_overlap_in_more_than_the_faulty_weight() -> None:
         assert f_plus_1_weight(directory) == may_lie + 1
 
 
-def test_unknown_fault_model_is_rejected() -> None:
+def test_unknown_fault_model_is_rejected():
     with pytest.raises(InvalidField) as caught:
         quorum_weight(dataclasses.replace(first_directory(FOUR), fault_model="Optimistic"))
     assert caught.value.field == "fault_model"
@@ -89,14 +86,14 @@ def test_unknown_fault_model_is_rejected() -> None:
         ({"expires_at_ms": 1000}, "expires_at_ms"),
     ],
 )
-def test_malformed_directory_is_rejected_with_its_field(change: dict[str, object], field: str) -> None:
+def test_malformed_directory_is_rejected_with_its_field(change, field):
     directory = dataclasses.replace(first_directory(FOUR), signatures=(), **change)  # type: ignore[arg-type]
     with pytest.raises(AgentWorldError) as caught:
         check_first_directory(signed(directory, "gov"))
     assert caught.value.field == field
 
 
-def test_key_id_must_match_its_public_key() -> None:
+def test_key_id_must_match_its_public_key():
     forged = dataclasses.replace(key_entry(signer("b").public_key, 1), key_id=signer("a").key_id)
     directory = dataclasses.replace(first_directory(FOUR), governance=(forged,), signatures=())
     with pytest.raises(InvalidField) as caught:
@@ -104,7 +101,7 @@ def test_key_id_must_match_its_public_key() -> None:
     assert caught.value.field == "governance[0].key_id"
 
 
-def test_directory_with_too_few_invalid_duplicate_or_unknown_signatures_is_rejected() -> None:
+def test_directory_with_too_few_invalid_duplicate_or_unknown_signatures_is_rejected():
     directory = first_directory(FOUR, governance=("g1", "g2", "g3"), threshold=2)
     check_first_directory(directory)
     with pytest.raises(Unauthorized):
@@ -135,16 +132,14 @@ def _next(one: Directory, **change: object) -> Directory:
         ({"members": (member("a", weight=0),)}, "members[0].weight", InvalidField),
     ],
 )
-def test_invalid_successor_is_rejected_with_its_field(
-    change: dict[str, object], field: str, error: type[AgentWorldError]
-) -> None:
+def test_invalid_successor_is_rejected_with_its_field(change, field, error):
     one = first_directory(FOUR)
     with pytest.raises(error) as caught:
         check_next_directory(one, _next(one, **change))
     assert caught.value.field == field
 
 
-def test_successor_from_another_branch_is_rejected() -> None:
+def test_successor_from_another_branch_is_rejected():
     one = first_directory(FOUR)
     left = successor(one, DirectoryChanges(members=without_member(one, "d")))
     right = successor(one, DirectoryChanges(members=without_member(one, "c")))
@@ -152,7 +147,7 @@ def test_successor_from_another_branch_is_rejected() -> None:
         check_next_directory(left, successor(right, DirectoryChanges()))
 
 
-def test_governance_change_needs_signatures_of_the_old_and_new_keys() -> None:
+def test_governance_change_needs_signatures_of_the_old_and_new_keys():
     one = first_directory(FOUR)
     changes = DirectoryChanges(governance=[key_entry(signer("gov2").public_key, 2)])
     check_next_directory(one, successor(one, changes, "gov", "gov2"))
@@ -161,7 +156,7 @@ def test_governance_change_needs_signatures_of_the_old_and_new_keys() -> None:
             check_next_directory(one, successor(one, changes, alone))
 
 
-def test_replaced_governance_key_cannot_sign_later_epochs(text_snapshot: SnapshotAssertion) -> None:
+def test_replaced_governance_key_cannot_sign_later_epochs(text_snapshot):
     one = first_directory(FOUR)
     changes = DirectoryChanges(governance=[key_entry(signer("gov2").public_key, 2)])
     two = successor(one, changes, "gov", "gov2")
@@ -171,7 +166,7 @@ def test_replaced_governance_key_cannot_sign_later_epochs(text_snapshot: Snapsho
     assert str(caught.value) == text_snapshot
 
 
-def test_raising_the_threshold_needs_the_new_threshold() -> None:
+def test_raising_the_threshold_needs_the_new_threshold():
     one = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     changes = DirectoryChanges(governance_threshold=2)
     with pytest.raises(Unauthorized):
@@ -179,7 +174,7 @@ def test_raising_the_threshold_needs_the_new_threshold() -> None:
     check_next_directory(one, successor(one, changes, "g1", "g2"))
 
 
-def test_revocations_are_permanent_and_revoked_keys_cannot_return() -> None:
+def test_revocations_are_permanent_and_revoked_keys_cannot_return():
     one = first_directory(FOUR)
     leaked = signer("a").key_id
     revoked = revoked_key(statement(leaked, "gov"))
@@ -197,7 +192,7 @@ def test_revocations_are_permanent_and_revoked_keys_cannot_return() -> None:
         check_next_directory(two, signed(brought_back, "gov"))
 
 
-def test_key_is_valid_only_for_its_own_member() -> None:
+def test_key_is_valid_only_for_its_own_member():
     one = first_directory(FOUR)
     assert key_in_directory(one, "a", signer("a").key_id).public_key == signer("a").public_key
     with pytest.raises(Unauthorized) as caught:
@@ -208,19 +203,19 @@ def test_key_is_valid_only_for_its_own_member() -> None:
     assert caught.value.field == "member_id"
 
 
-def test_directory_hash_does_not_depend_on_the_signatures() -> None:
+def test_directory_hash_does_not_depend_on_the_signatures():
     one = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     fewer = dataclasses.replace(one, signatures=one.signatures[:1])
     assert directory_hash(one) == directory_hash(fewer)
 
 
-def test_directory_expires_at_its_expiry_time_and_never_without_one() -> None:
+def test_directory_expires_at_its_expiry_time_and_never_without_one():
     one = dataclasses.replace(first_directory(FOUR), expires_at_ms=5000)
     assert [is_expired(one, now) for now in (4999, 5000)] == [False, True]
     assert not is_expired(first_directory(FOUR), 10**15)
 
 
-def test_revoked_keys_do_not_count_toward_the_threshold() -> None:
+def test_revoked_keys_do_not_count_toward_the_threshold():
     one = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     document = statement(signer("a").key_id, "g1")
     check_threshold(document, one)

@@ -1,11 +1,8 @@
 """Tests for drafts, which collect m-of-n governance signatures for one document, separately and in any order."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField, Unauthorized
 from agentworld_core.ledger.genesis import check_genesis
@@ -56,7 +53,7 @@ def revocation_draft(world_id: str = CURRENT.world_id) -> Draft:
     return Draft(document=statement, current=CURRENT, names=NAMES)
 
 
-def test_separately_signed_copies_merge_into_a_valid_directory() -> None:
+def test_separately_signed_copies_merge_into_a_valid_directory():
     draft = directory_draft()
     one, other = draft.signed(ADA), draft.signed(BOB)
     assert [lack.count for lack in one.lacks()] == [1]
@@ -69,7 +66,7 @@ def test_separately_signed_copies_merge_into_a_valid_directory() -> None:
     check_next_directory(CURRENT, whole.document)
 
 
-def test_new_governance_keys_must_also_sign() -> None:
+def test_new_governance_keys_must_also_sign():
     keys = [key_entry(signer.public_key, 1) for signer in (ADA, ZOE)]
     draft = directory_draft(governance=keys).signed(ADA).signed(BOB)
     assert [(lack.count, [key.key_id for key in lack.keys]) for lack in draft.lacks()] == [(1, [ZOE.key_id])]
@@ -78,7 +75,7 @@ def test_new_governance_keys_must_also_sign() -> None:
     check_next_directory(CURRENT, whole)
 
 
-def test_genesis_is_signed_after_its_directory_is_complete() -> None:
+def test_genesis_is_signed_after_its_directory_is_complete():
     draft = Draft(document=genesis())
     one, other = draft.signed(ADA), draft.signed(BOB)
     both = one.merged(other)
@@ -92,7 +89,7 @@ def test_genesis_is_signed_after_its_directory_is_complete() -> None:
     assert same_document(draft, whole)
 
 
-def test_a_revocation_needs_the_threshold() -> None:
+def test_a_revocation_needs_the_threshold():
     draft = revocation_draft().signed(ADA)
     assert draft.lacks()
     whole = draft.signed(EVE).document
@@ -100,13 +97,13 @@ def test_a_revocation_needs_the_threshold() -> None:
     check_revocation(whole, CURRENT)
 
 
-def test_key_outside_governance_cannot_sign(text_snapshot: SnapshotAssertion) -> None:
+def test_key_outside_governance_cannot_sign(text_snapshot):
     with pytest.raises(Unauthorized) as caught:
         revocation_draft().signed(ZOE)
     assert str(caught.value) == text_snapshot
 
 
-def test_signature_of_a_revoked_key_is_not_counted() -> None:
+def test_signature_of_a_revoked_key_is_not_counted():
     signed = revocation_draft().signed(ADA).signed(BOB)
     later = dataclasses.replace(revocation_draft(), revoked=(BOB.key_id,))
     assert [lack.count for lack in later.merged(signed).lacks()] == [1]
@@ -121,13 +118,13 @@ def test_signature_of_a_revoked_key_is_not_counted() -> None:
     ],
     ids=["of another world", "another document", "a genesis"],
 )
-def test_merge_ignores_signatures_of_other_documents(copy: Draft) -> None:
+def test_merge_ignores_signatures_of_other_documents(copy):
     """Each signature is valid, but for a different document."""
     for draft in (revocation_draft().signed(ADA), directory_draft().signed(ADA)):
         assert draft.merged(copy) == draft
 
 
-def test_invalid_signatures_are_dropped_when_a_draft_is_read() -> None:
+def test_invalid_signatures_are_dropped_when_a_draft_is_read():
     draft = directory_draft().signed(ADA).signed(BOB)
     assert isinstance(draft.document, Directory)
     first, second = draft.document.signatures
@@ -139,7 +136,7 @@ def test_invalid_signatures_are_dropped_when_a_draft_is_read() -> None:
     assert [lack.count for lack in read_draft(forged.encode(), file="forged").lacks()] == [1]
 
 
-def test_draft_with_a_wrong_current_directory_is_rejected() -> None:
+def test_draft_with_a_wrong_current_directory_is_rejected():
     """Otherwise an attacker could show the signers a harmless diff for a harmful change."""
     other = dataclasses.replace(CURRENT, reason="another")
     with pytest.raises(InvalidField, match="previous_hash"):
@@ -147,7 +144,7 @@ def test_draft_with_a_wrong_current_directory_is_rejected() -> None:
 
 
 @pytest.mark.parametrize("data", [b"", b"\xa0", b"\x81\x01", b"-----BEGIN", directory_draft().encode()[:-1]])
-def test_file_that_is_not_a_draft_is_rejected_with_a_remedy(data: bytes) -> None:
+def test_file_that_is_not_a_draft_is_rejected_with_a_remedy(data):
     with pytest.raises(InvalidField, match=r"^FILE: ") as caught:
         read_draft(data, file="FILE")
     assert "agentworld governance prepare" in (caught.value.remedy or "")

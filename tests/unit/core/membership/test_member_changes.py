@@ -1,11 +1,8 @@
 """Tests for planning which validators join, leave or change in the next membership directory."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.directory import DirectoryChanges, check_next_directory, next_directory
 from agentworld_core.membership.rotation import Done, RefusedChange, Step, Wait
@@ -30,7 +27,7 @@ def apply(current: Directory, step: Step) -> list[str]:
     return [item.member_id for item in proposed.members]
 
 
-def test_a_validator_joins_when_it_has_caught_up() -> None:
+def test_a_validator_joins_when_it_has_caught_up():
     new = wanted(*FOUR.members, member("e"), syncing=("e",))
     assert plan_members(new, FOUR, None) == Wait("JoiningToSync", ("e",))
     ready = wanted(*FOUR.members, member("e"))
@@ -40,18 +37,18 @@ def test_a_validator_joins_when_it_has_caught_up() -> None:
     assert step.reason == "add e"
 
 
-def test_synced_validator_joins_without_waiting_for_one_that_is_syncing() -> None:
+def test_synced_validator_joins_without_waiting_for_one_that_is_syncing():
     new = wanted(*FOUR.members, member("e"), member("f"), syncing=("f",))
     assert apply(FOUR, plan_members(new, FOUR, None)) == ["a", "b", "c", "d", "e"]
 
 
-def test_member_that_is_no_longer_desired_is_removed() -> None:
+def test_member_that_is_no_longer_desired_is_removed():
     assert apply(FOUR, plan_members(wanted(*FOUR.members[:3]), FOUR, None)) == ["a", "b", "c"]
     three = dataclasses.replace(FOUR, members=FOUR.members[:3])
     assert plan_members(wanted(*three.members), three, None) == Done()
 
 
-def test_large_removal_proceeds_in_steps_until_it_needs_force(text_snapshot: SnapshotAssertion) -> None:
+def test_large_removal_proceeds_in_steps_until_it_needs_force(text_snapshot):
     two, three = wanted(*FOUR.members[:2]), dataclasses.replace(FOUR, members=FOUR.members[:3])
     assert apply(FOUR, plan_members(two, FOUR, None, present="abcd")) == ["a", "b", "c"]
     assert apply(FOUR, plan_members(two, FOUR, None, present="abd")) == ["a", "b", "d"], "first who is away"
@@ -63,7 +60,7 @@ def test_large_removal_proceeds_in_steps_until_it_needs_force(text_snapshot: Sna
     assert apply(FOUR, plan_members(two, FOUR, None, force=True)) == ["a", "b"]
 
 
-def test_stepwise_removal_removes_unreachable_members_first() -> None:
+def test_stepwise_removal_removes_unreachable_members_first():
     seven = first_directory(dict.fromkeys("abcdefg", 1))
     three = wanted(*seven.members[:3])
     assert apply(seven, plan_members(three, seven, None, present="abcdefg")) == ["a", "b", "c", "d", "e"]
@@ -72,7 +69,7 @@ def test_stepwise_removal_removes_unreachable_members_first() -> None:
     assert step.reason == "remove d, remove e"
 
 
-def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum(text_snapshot: SnapshotAssertion) -> None:
+def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum(text_snapshot):
     """With one of four members unreachable, three form a quorum. A directory of three would need all of them."""
     three = wanted(*FOUR.members[:3], syncing=("b",))
     step = plan_members(three, FOUR, None)
@@ -91,9 +88,7 @@ def test_member_cannot_leave_if_the_remaining_ones_would_have_no_quorum(text_sna
     assert apply(light, plan_members(stays, light, None)) == ["a", "b", "c", "d"], "it is weight that counts"
 
 
-def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum(text_snapshot):
     heavy = [dataclasses.replace(FOUR.members[1], weight=10), *(item for item in FOUR.members if item.member_id != "b")]
     step = plan_members(wanted(*heavy, syncing=("b",)), FOUR, None)
     assert isinstance(step, RefusedChange)
@@ -106,7 +101,7 @@ def test_weight_change_is_refused_if_the_reachable_members_would_have_no_quorum(
     assert apply(FOUR, plan_members(wanted(*other, syncing=("b",)), FOUR, None)) == ["a", "b", "c", "d"]
 
 
-def test_last_member_is_never_removed() -> None:
+def test_last_member_is_never_removed():
     one = first_directory({"a": 1})
     step = plan_members([], one, None, force=True)
     assert isinstance(step, RefusedChange)
@@ -115,7 +110,7 @@ def test_last_member_is_never_removed() -> None:
     assert replaced == Wait("JoiningToSync", ("b",))
 
 
-def test_weight_and_peer_id_are_updated_but_keys_are_not() -> None:
+def test_weight_and_peer_id_are_updated_but_keys_are_not():
     heavier = dataclasses.replace(FOUR.members[0], weight=3, peer_id="elsewhere", keys=member("x").keys)
     step = plan_members(wanted(heavier, *FOUR.members[1:]), FOUR, None)
     assert isinstance(step, DirectoryChanges)

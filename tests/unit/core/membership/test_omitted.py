@@ -27,7 +27,7 @@ def build_chain(rules: int) -> tuple[DirectoryChain, list[Revocation]]:
 
 
 @pytest.mark.quick
-def test_no_revoked_key_can_return_although_the_directories_stay_small() -> None:
+def test_no_revoked_key_can_return_although_the_directories_stay_small():
     chain, _ = build_chain(7)
     last, scheduled = chain.verified[-1], ScheduledDirectory(chain.verified[0], "", 1)
     for directory in chain.verified[1:]:
@@ -45,7 +45,7 @@ def test_no_revoked_key_can_return_although_the_directories_stay_small() -> None
 
 
 @pytest.mark.parametrize("rules", [6, 7])
-def test_the_successor_of_version_6_repeats_every_revocation_in_shared_memory(rules: int) -> None:
+def test_the_successor_of_version_6_repeats_every_revocation_in_shared_memory(rules):
     chain, _ = build_chain(6)
     assert len({id(entry) for directory in chain.verified for entry in directory.revoked}) == COUNT
     complete = successor(chain.verified[-1], DirectoryChanges(rules=rules))
@@ -55,7 +55,7 @@ def test_the_successor_of_version_6_repeats_every_revocation_in_shared_memory(ru
     assert len(successor(complete, DirectoryChanges()).revoked) == {6: COUNT, 7: 0}[rules]
 
 
-def test_an_omitted_statement_outlives_its_governance() -> None:
+def test_an_omitted_statement_outlives_its_governance():
     chain, statements = build_chain(7)
     changes = DirectoryChanges(governance=[key_entry(signer("new").public_key, 2)])
     chain.append(successor(chain.verified[-1], changes, "gov", "new"))

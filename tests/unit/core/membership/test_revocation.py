@@ -1,7 +1,5 @@
 """Tests for verifying key revocations, and for the set that stores them."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
@@ -19,7 +17,7 @@ FOUR = {"a": 1, "b": 1, "c": 1, "d": 1}
 LEAKED = signer("a").key_id
 
 
-def test_revocation_needs_the_governance_threshold() -> None:
+def test_revocation_needs_the_governance_threshold():
     directory = first_directory(FOUR, governance=("g1", "g2", "g3"), threshold=2)
     check_revocation(statement(LEAKED, "g1", "g3"), directory)
     with pytest.raises(Unauthorized):
@@ -30,7 +28,7 @@ def test_revocation_needs_the_governance_threshold() -> None:
         check_revocation(statement(LEAKED), directory)
 
 
-def test_revocation_with_any_changed_field_is_rejected() -> None:
+def test_revocation_with_any_changed_field_is_rejected():
     directory = first_directory(FOUR)
     honest = statement(LEAKED, "gov")
     check_revocation(honest, directory)
@@ -41,7 +39,7 @@ def test_revocation_with_any_changed_field_is_rejected() -> None:
         check_revocation(dataclasses.replace(honest, world_id="borealis"), directory)
 
 
-def test_revoked_governance_key_can_sign_only_its_own_revocation() -> None:
+def test_revoked_governance_key_can_sign_only_its_own_revocation():
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     own = signer("g1").key_id
     check_revocation(statement(own, "g1"), directory)
@@ -50,7 +48,7 @@ def test_revoked_governance_key_can_sign_only_its_own_revocation() -> None:
     check_revocation(statement(own, "g1"), directory, revoked_key_ids=[own])
 
 
-def test_last_usable_governance_key_is_revoked_only_by_force() -> None:
+def test_last_usable_governance_key_is_revoked_only_by_force():
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=1)
     first, last = signer("g1").key_id, signer("g2").key_id
     check_revocation(statement(first, "g2"), directory)
@@ -60,20 +58,20 @@ def test_last_usable_governance_key_is_revoked_only_by_force() -> None:
     check_revocation(statement(last, "g2"), directory, revoked_key_ids=[first], forced=True)
 
 
-def test_revocation_beyond_the_directory_limit_requires_force() -> None:
+def test_revocation_beyond_the_directory_limit_requires_force():
     directory, full = first_directory(FOUR), {f"{number:032x}" for number in range(MAX_REVOKED)}
     with pytest.raises(StateMismatch, match="4096"):
         check_revocation(statement(LEAKED, "gov"), directory, revoked_key_ids=full)
     check_revocation(statement(LEAKED, "gov"), directory, revoked_key_ids=full, forced=True)
 
 
-def test_revocation_that_makes_the_threshold_unreachable_is_rejected() -> None:
+def test_revocation_that_makes_the_threshold_unreachable_is_rejected():
     directory = first_directory(FOUR, governance=("g1", "g2"), threshold=2)
     with pytest.raises(StateMismatch):
         check_revocation(statement(signer("g1").key_id, "g1", "g2"), directory)
 
 
-def test_listed_revocation_stays_valid_after_its_signer_is_replaced() -> None:
+def test_listed_revocation_stays_valid_after_its_signer_is_replaced():
     one = first_directory(FOUR)
     proof = statement(LEAKED, "gov")
     members = with_keys(one, "a", [key_entry(signer("a2").public_key, 2)])
@@ -87,7 +85,7 @@ def test_listed_revocation_stays_valid_after_its_signer_is_replaced() -> None:
         check_revocation(statement(LEAKED, "gov", reason="another"), two)
 
 
-def test_revocation_set_keeps_the_first_entry_per_key_and_hashes_in_any_order() -> None:
+def test_revocation_set_keeps_the_first_entry_per_key_and_hashes_in_any_order():
     one, two = statement(LEAKED, "gov"), statement(signer("b").key_id, "gov")
     left, right = RevocationSet([one]), RevocationSet()
     assert left.hash != right.hash
@@ -104,7 +102,7 @@ def test_revocation_set_keeps_the_first_entry_per_key_and_hashes_in_any_order() 
     assert len(left) == 2
 
 
-def test_listing_a_revocation_removes_the_key_from_its_member() -> None:
+def test_listing_a_revocation_removes_the_key_from_its_member():
     one = first_directory(FOUR)
     two = successor(one, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
     assert two.members[0].keys == ()

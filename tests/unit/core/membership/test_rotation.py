@@ -141,13 +141,13 @@ def in_overlap(*, now_ms: int = 0) -> FakeControlPlane:
 
 
 @pytest.mark.parametrize("governs", [False, True])
-def test_first_generation_needs_no_rotation(governs: bool) -> None:
+def test_first_generation_needs_no_rotation(governs):
     home = FakeControlPlane(governs)
     assert home.run() == Done()
     assert home.states() == [KeyState.ACTIVE]
 
 
-def test_rotation_creates_trusts_and_activates_the_new_key_then_retires_the_old() -> None:
+def test_rotation_creates_trusts_and_activates_the_new_key_then_retires_the_old():
     home = FakeControlPlane(generation=2)
     old, new = key(home.name(1)), key(home.name(2))
     assert home.run() == Wait("DirectoryPending")
@@ -178,7 +178,7 @@ def test_rotation_creates_trusts_and_activates_the_new_key_then_retires_the_old(
     ]
 
 
-def test_old_governance_key_is_retired_by_the_directory_that_adds_the_new_one() -> None:
+def test_old_governance_key_is_retired_by_the_directory_that_adds_the_new_one():
     home = FakeControlPlane(governs=True, generation=2)
     assert home.run() == Wait("DirectoryPending")
     assert home.states() == [KeyState.ACTIVE, KeyState.PENDING]
@@ -189,7 +189,7 @@ def test_old_governance_key_is_retired_by_the_directory_that_adds_the_new_one() 
     assert home.states() == [KeyState.RETIRED, KeyState.ACTIVE]
 
 
-def test_many_rotations_in_one_overlap_retire_the_oldest_keys_early() -> None:
+def test_many_rotations_in_one_overlap_retire_the_oldest_keys_early():
     home = FakeControlPlane()
     for generation in range(2, 22):
         home.generation = generation
@@ -202,7 +202,7 @@ def test_many_rotations_in_one_overlap_retire_the_oldest_keys_early() -> None:
     assert sorted(home.key_ids()) == sorted(key(home.name(generation)) for generation in range(6, 22))
 
 
-def test_quorum_of_confirmations_is_sufficient_after_the_timeout() -> None:
+def test_quorum_of_confirmations_is_sufficient_after_the_timeout():
     home = FakeControlPlane(generation=2)
     home.run()
     home.activate_pending("a", "b")
@@ -213,7 +213,7 @@ def test_quorum_of_confirmations_is_sufficient_after_the_timeout() -> None:
     assert home.run() == Wait("SignerToSwitch", ("a",))
 
 
-def test_old_key_is_kept_until_its_node_signs_with_the_new_one() -> None:
+def test_old_key_is_kept_until_its_node_signs_with_the_new_one():
     home = FakeControlPlane(generation=2)
     home.run()
     home.activate_pending()
@@ -222,7 +222,7 @@ def test_old_key_is_kept_until_its_node_signs_with_the_new_one() -> None:
     assert home.run() == Wait("SignerToSwitch", ("a",))
 
 
-def test_lost_progress_only_restarts_the_overlap() -> None:
+def test_lost_progress_only_restarts_the_overlap():
     home = in_overlap()
     home.now_ms, home.progress = OVERLAP - 1, RotationProgress()
     assert home.run() == Wait("Overlap", until_ms=2 * OVERLAP - 1)
@@ -230,7 +230,7 @@ def test_lost_progress_only_restarts_the_overlap() -> None:
     assert home.run() == Wait("DirectoryPending")
 
 
-def test_clock_moving_backward_does_not_keep_the_old_key_beyond_one_overlap() -> None:
+def test_clock_moving_backward_does_not_keep_the_old_key_beyond_one_overlap():
     home = in_overlap(now_ms=10**9)
     home.now_ms = 0
     assert home.run() == Wait("Overlap", until_ms=OVERLAP)
@@ -238,7 +238,7 @@ def test_clock_moving_backward_does_not_keep_the_old_key_beyond_one_overlap() ->
     assert home.run() == Wait("DirectoryPending")
 
 
-def test_rotation_waits_for_another_pending_change() -> None:
+def test_rotation_waits_for_another_pending_change():
     home = FakeControlPlane(generation=2)
     other = FakeControlPlane()
     home.run()
@@ -246,7 +246,7 @@ def test_rotation_waits_for_another_pending_change() -> None:
     assert home.run() == Wait("AnotherChangePending")
 
 
-def test_revoked_active_key_is_replaced_immediately() -> None:
+def test_revoked_active_key_is_replaced_immediately():
     home = FakeControlPlane()
     home.run()
     home.revocations.append(statement(key("a"), "gov"))
@@ -260,7 +260,7 @@ def test_revoked_active_key_is_replaced_immediately() -> None:
     assert home.states() == [KeyState.REVOKED, KeyState.ACTIVE]
 
 
-def test_revoked_new_key_is_replaced_by_the_next_generation() -> None:
+def test_revoked_new_key_is_replaced_by_the_next_generation():
     home = FakeControlPlane(generation=2)
     home.run()
     home.activate_pending("a")
@@ -272,7 +272,7 @@ def test_revoked_new_key_is_replaced_by_the_next_generation() -> None:
     assert key("a2") not in home.key_ids()
 
 
-def test_revoked_retiring_key_is_removed_immediately() -> None:
+def test_revoked_retiring_key_is_removed_immediately():
     home = in_overlap()
     home.revocations.append(statement(key("a"), "gov"))
     assert home.run() == Wait("DirectoryPending")
@@ -280,7 +280,7 @@ def test_revoked_retiring_key_is_removed_immediately() -> None:
     assert home.key_ids() == [key("a2")]
 
 
-def test_a_revoked_governance_key_is_replaced_in_one_epoch() -> None:
+def test_a_revoked_governance_key_is_replaced_in_one_epoch():
     home = FakeControlPlane(governs=True)
     home.run()
     home.revocations.append(statement(key("gov"), "gov"))
@@ -290,14 +290,14 @@ def test_a_revoked_governance_key_is_replaced_in_one_epoch() -> None:
     assert home.key_ids() == [key("gov2")]
 
 
-def test_key_of_a_non_member_stays_pending() -> None:
+def test_key_of_a_non_member_stays_pending():
     home = FakeControlPlane()
     home.current = first_directory({"b": 1})
     assert home.run() == Wait("NotAMember", ("a",))
     assert home.states() == [KeyState.PENDING]
 
 
-def test_key_of_a_non_voting_node_rotates_without_waiting() -> None:
+def test_key_of_a_non_voting_node_rotates_without_waiting():
     home = FakeControlPlane(votes=False)
     home.current = first_directory({"b": 1})
     assert (home.run(), home.states()) == (Done(), [KeyState.ACTIVE])
@@ -305,7 +305,7 @@ def test_key_of_a_non_voting_node_rotates_without_waiting() -> None:
     assert (home.run(), home.states()) == (Done(), [KeyState.RETIRED, KeyState.ACTIVE])
 
 
-def test_key_revoked_before_its_validator_joins_is_replaced_immediately() -> None:
+def test_key_revoked_before_its_validator_joins_is_replaced_immediately():
     home = FakeControlPlane()
     home.current = first_directory({"b": 1})
     home.revocations.append(statement(key("a"), "gov"))
@@ -313,14 +313,14 @@ def test_key_revoked_before_its_validator_joins_is_replaced_immediately() -> Non
     assert (home.active, home.pending) == (key("a2"), None)
 
 
-def test_joining_validator_keeps_its_key_until_it_is_a_member() -> None:
+def test_joining_validator_keeps_its_key_until_it_is_a_member():
     home = FakeControlPlane(generation=2)
     home.pending, home.current = home.current, first_directory({"b": 1})
     assert home.run() == Wait("NotAMember", ("a",))
     assert home.active == key("a")
 
 
-def test_rolled_back_key_ring_reuses_neither_an_old_key_nor_a_lost_generation() -> None:
+def test_rolled_back_key_ring_reuses_neither_an_old_key_nor_a_lost_generation():
     home = FakeControlPlane()
     home.run()
     before = (dict(home.keys), home.active, home.progress)
@@ -341,7 +341,7 @@ def test_rolled_back_key_ring_reuses_neither_an_old_key_nor_a_lost_generation() 
     assert home.key_ids() == [key("a2"), key("a3")]
 
 
-def test_lost_private_key_is_replaced_by_a_new_one() -> None:
+def test_lost_private_key_is_replaced_by_a_new_one():
     home = FakeControlPlane()
     home.run()
     home.keys[1] = key_entry(signer("a-again").public_key, 1)
@@ -352,7 +352,7 @@ def test_lost_private_key_is_replaced_by_a_new_one() -> None:
 
 
 @pytest.mark.parametrize("governs", [False, True])
-def test_rotation_resumes_after_an_interruption_at_any_step(governs: bool) -> None:
+def test_rotation_resumes_after_an_interruption_at_any_step(governs):
     """All progress except the signing time is lost before each run, and directories become active one run late."""
     home = FakeControlPlane(governs, generation=3)
     for _ in range(60):

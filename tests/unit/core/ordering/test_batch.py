@@ -1,7 +1,5 @@
 """Tests for the id of an action batch."""
 
-from __future__ import annotations
-
 import dataclasses
 
 from agentworld_core.messages import ActionBatch
@@ -17,7 +15,7 @@ def batch(**change: object) -> ActionBatch:
     return dataclasses.replace(drafted, **change)  # type: ignore[arg-type]
 
 
-def test_batch_id_depends_on_the_order_and_content_of_the_actions() -> None:
+def test_batch_id_depends_on_the_order_and_content_of_the_actions():
     ids = {
         batch_id_of(ACTIONS),
         batch_id_of(ACTIONS[::-1]),

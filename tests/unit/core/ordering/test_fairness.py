@@ -1,7 +1,5 @@
 """Tests for fairness in the mempool: governance priority, turn-taking between clients, and reserved capacity."""
 
-from __future__ import annotations
-
 import dataclasses
 import functools
 import random
@@ -97,7 +95,7 @@ CASES = [
 
 @pytest.mark.parametrize(("shape", "light"), CASES)
 @pytest.mark.parametrize("count", [200, 1200])
-def test_a_light_client_waits_for_at_most_one_action_of_a_flood(shape: str, light: dict[str, Any], count: int) -> None:
+def test_a_light_client_waits_for_at_most_one_action_of_a_flood(shape, light, count):
     mempool = pool()
     flood(mempool, shape, count)
     commit(mempool, 20)
@@ -108,14 +106,14 @@ def test_a_light_client_waits_for_at_most_one_action_of_a_flood(shape: str, ligh
 
 @pytest.mark.parametrize(("shape", "light"), CASES)
 @pytest.mark.parametrize("max_per_source", [0, 500])
-def test_a_flood_leaves_room_for_a_light_client(shape: str, light: dict[str, Any], max_per_source: int) -> None:
+def test_a_flood_leaves_room_for_a_light_client(shape, light, max_per_source):
     mempool = pool(max_actions=1000, max_per_source=max_per_source)
     flood(mempool, shape)
     assert 0.9 * (max_per_source or 1000) < len(mempool) <= (max_per_source or 1000)
     assert request(mempool, [act("light")], **light) == 1
 
 
-def test_several_addresses_that_flood_with_new_keys_leave_room_too() -> None:
+def test_several_addresses_that_flood_with_new_keys_leave_room_too():
     mempool = pool(max_actions=2000, max_per_source=1000)
     for number in range(3000):
         request(mempool, [act(f"f{number}")], f"x{number // 600}")
@@ -123,14 +121,14 @@ def test_several_addresses_that_flood_with_new_keys_leave_room_too() -> None:
 
 
 @pytest.mark.parametrize("source", ["x", "y"])
-def test_large_actions_leave_room_in_bytes(source: str) -> None:
+def test_large_actions_leave_room_in_bytes(source):
     mempool = pool(max_bytes=4 * 2**20)
     for size in (60_000, 1000, 0):
         assert 0 < request(mempool, [act(f"f{size}-{number}", by="flooder", size=size) for number in range(100)]) < 100
     assert request(mempool, [act("light", size=60_000)], source) == 1
 
 
-def test_turns_continue_across_blocks_of_one_action() -> None:
+def test_turns_continue_across_blocks_of_one_action():
     mempool = pool(batch=4)
     for name in "abcde":
         request(mempool, [act(name, nonce) for nonce in range(1, 11)])
@@ -139,7 +137,7 @@ def test_turns_continue_across_blocks_of_one_action() -> None:
     assert Counter(committed[10:]) == dict.fromkeys("abcde", 2)
 
 
-def test_a_stream_of_new_senders_does_not_starve_an_old_one() -> None:
+def test_a_stream_of_new_senders_does_not_starve_an_old_one():
     mempool = pool(batch=4)
     request(mempool, [act("old", nonce) for nonce in range(1, 50)])
     committed: list[str] = []
@@ -149,7 +147,7 @@ def test_a_stream_of_new_senders_does_not_starve_an_old_one() -> None:
     assert committed[2:].count("old") == 9
 
 
-def test_a_new_leader_sees_the_backlog_without_having_proposed() -> None:
+def test_a_new_leader_sees_the_backlog_without_having_proposed():
     mempool = pool()
     request(mempool, [act("flooder", nonce) for nonce in range(1, 50)])
     request(mempool, [act("light")], "y")
@@ -158,7 +156,7 @@ def test_a_new_leader_sees_the_backlog_without_having_proposed() -> None:
     assert mempool.take_batch(BACKLOG_MS)[0].actor_id == "light"
 
 
-def test_without_a_backlog_actions_keep_their_arrival_order() -> None:
+def test_without_a_backlog_actions_keep_their_arrival_order():
     mempool = pool()
     request(mempool, [act("flooder", nonce) for nonce in (1, 2, 3)])
     assert [len(commit(mempool, count)) for count in (1, 2)] == [1, 2], "a backlog that has ended"
@@ -169,7 +167,7 @@ def test_without_a_backlog_actions_keep_their_arrival_order() -> None:
     assert list(mempool.take_batch(SMALL_GAP_WAIT_MS)) == actions, "a failed round is not a backlog"
 
 
-def test_one_request_keeps_its_order_in_a_backlog() -> None:
+def test_one_request_keeps_its_order_in_a_backlog():
     mempool = pool(batch=8)
     flood(mempool, "ten keys", 100)
     request(mempool, [act("bob", 1), act("bob", 2), act("bob", 3), act("ada", 1), act("bob", 4)])
@@ -177,7 +175,7 @@ def test_one_request_keeps_its_order_in_a_backlog() -> None:
     assert [actor for actor in committed if actor in ("ada", "bob")] == ["bob", "bob", "bob", "ada", "bob"]
 
 
-def test_a_key_does_not_queue_behind_the_keys_that_once_shared_its_request() -> None:
+def test_a_key_does_not_queue_behind_the_keys_that_once_shared_its_request():
     mempool = pool(batch=8)
     request(mempool, [act("light"), *(act("flooder", nonce) for nonce in range(1, 50))])
     assert commit(mempool, 2) == ["light", "flooder"]
@@ -186,7 +184,7 @@ def test_a_key_does_not_queue_behind_the_keys_that_once_shared_its_request() -> 
 
 
 @pytest.mark.parametrize("count", [3, 1200])
-def test_a_governance_key_goes_first_and_a_governance_kind_does_not(count: int) -> None:
+def test_a_governance_key_goes_first_and_a_governance_kind_does_not(count):
     mempool = pool()
     flood(mempool, "one request", count)
     governance = [act("helper", 1, by="governor", kind="agent.register"), act("helper", 2, by="governor")]
@@ -197,21 +195,21 @@ def test_a_governance_key_goes_first_and_a_governance_kind_does_not(count: int) 
     assert len({one.action_id for one in batch}) == len(batch)
 
 
-def test_governance_has_bounded_room_in_a_full_mempool() -> None:
+def test_governance_has_bounded_room_in_a_full_mempool():
     mempool = pool(max_actions=4, max_per_source=4)
     flood(mempool, "many keys", 10)
     assert request(mempool, [act("impostor", kind="governance.propose")], "y") == 0
     assert request(mempool, [act("helper", nonce, by="governor") for nonce in range(1, 100)]) == GOVERNANCE_ACTIONS
 
 
-def test_another_key_cannot_block_the_id_that_governance_is_registering() -> None:
+def test_another_key_cannot_block_the_id_that_governance_is_registering():
     mempool = pool(max_per_actor=3)
     request(mempool, [act("helper", nonce, by="squatter") for nonce in (1, 2, 3)])
     assert request(mempool, [act("helper", 3, by="governor")]) == 1
     assert mempool.take_batch(SMALL_GAP_WAIT_MS)[0] == act("helper", 3, by="governor")
 
 
-def test_a_change_of_governance_applies_to_waiting_actions() -> None:
+def test_a_change_of_governance_applies_to_waiting_actions():
     mempool = pool()
     request(mempool, [act("ada"), act("governor"), act("successor")])
     mempool.set_governance_keys(frozenset({key("successor")}))
@@ -219,7 +217,7 @@ def test_a_change_of_governance_applies_to_waiting_actions() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_every_accepted_action_is_committed_once_and_in_nonce_order(seed: int) -> None:
+def test_every_accepted_action_is_committed_once_and_in_nonce_order(seed):
     rng, mempool = random.Random(seed), pool(batch=16, max_actions=128, max_per_source=64)
     nonces: Counter[str] = Counter()
     accepted: dict[str, ActionEnvelope] = {}

@@ -56,7 +56,7 @@ def poll(keeper: LeaseKeeper, store: Store, now: int, *, wanted: bool = True, fl
     return decision
 
 
-def test_second_candidate_acquires_after_expiry_with_a_higher_term() -> None:
+def test_second_candidate_acquires_after_expiry_with_a_higher_term():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     assert poll(a, store, 100) == "acquire"
     assert a.view(100) == (1, "a")
@@ -78,7 +78,7 @@ def test_second_candidate_acquires_after_expiry_with_a_higher_term() -> None:
     assert a.view(181) == (2, "b")
 
 
-def test_holder_and_other_candidates_compute_their_own_expiry() -> None:
+def test_holder_and_other_candidates_compute_their_own_expiry():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     assert a.expires_in(99) is None
     poll(a, store, 100)
@@ -87,7 +87,7 @@ def test_holder_and_other_candidates_compute_their_own_expiry() -> None:
     assert (a.expires_in(130), b.expires_in(155)) == (None, None)
 
 
-def test_holder_renews_at_most_once_per_retry_period() -> None:
+def test_holder_renews_at_most_once_per_retry_period():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     poll(a, store, 100)
     assert poll(a, store, 109) == 110
@@ -96,7 +96,7 @@ def test_holder_renews_at_most_once_per_retry_period() -> None:
     assert (store.record.term, a.is_held(190)) == (1, True)
 
 
-def test_a_restarted_holder_keeps_its_lease_and_term() -> None:
+def test_a_restarted_holder_keeps_its_lease_and_term():
     store = Store()
     poll(LeaseKeeper("a", TIMINGS), store, 100)
     again = LeaseKeeper("a", TIMINGS)
@@ -106,7 +106,7 @@ def test_a_restarted_holder_keeps_its_lease_and_term() -> None:
     assert again.view(110) == (1, "a")
 
 
-def test_released_lease_is_acquired_immediately_with_a_higher_term() -> None:
+def test_released_lease_is_acquired_immediately_with_a_higher_term():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     poll(a, store, 100)
     poll(b, store, 101)
@@ -116,7 +116,7 @@ def test_released_lease_is_acquired_immediately_with_a_higher_term() -> None:
     assert b.view(103) == (2, "b")
 
 
-def test_holder_waits_one_duration_after_releasing_the_lease() -> None:
+def test_holder_waits_one_duration_after_releasing_the_lease():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     poll(a, store, 100)
     assert poll(a, store, 110, wanted=False) == "release"
@@ -125,7 +125,7 @@ def test_holder_waits_one_duration_after_releasing_the_lease() -> None:
     assert a.view(160) == (2, "a")
 
 
-def test_holder_stops_as_soon_as_it_decides_to_release() -> None:
+def test_holder_stops_as_soon_as_it_decides_to_release():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     poll(a, store, 100)
     decision = a.decide(101, wanted=False)
@@ -133,13 +133,13 @@ def test_holder_stops_as_soon_as_it_decides_to_release() -> None:
     assert not a.is_held(101)
 
 
-def test_candidate_that_does_not_want_the_lease_does_not_acquire_it() -> None:
+def test_candidate_that_does_not_want_the_lease_does_not_acquire_it():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     assert isinstance(poll(a, store, 100, wanted=False), int)
     assert store.record is None
 
 
-def test_term_stays_above_the_chain_term_when_the_record_is_lost() -> None:
+def test_term_stays_above_the_chain_term_when_the_record_is_lost():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     assert poll(a, store, 100, floor=7) == "acquire"
     assert a.view(100) == (8, "a")
@@ -148,21 +148,21 @@ def test_term_stays_above_the_chain_term_when_the_record_is_lost() -> None:
     assert a.view(110) == (9, "a")
 
 
-def test_holder_below_the_term_floor_reacquires_in_a_higher_term() -> None:
+def test_holder_below_the_term_floor_reacquires_in_a_higher_term():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     poll(a, store, 100)
     assert poll(a, store, 111, floor=5) == "acquire"
     assert a.view(111) == (6, "a")
 
 
-def test_holder_of_a_record_with_a_lower_term_is_ignored() -> None:
+def test_holder_of_a_record_with_a_lower_term_is_ignored():
     keeper = LeaseKeeper("a", TIMINGS)
     keeper.observe(10, LeaseRecord(holder="b", term=5, duration_ms=50, version="1"))
     keeper.observe(20, LeaseRecord(holder="c", term=2, duration_ms=50, version="2"))
     assert keeper.view(20) == (5, None)
 
 
-def test_write_with_a_lost_response_is_confirmed_by_a_renewal() -> None:
+def test_write_with_a_lost_response_is_confirmed_by_a_renewal():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     a.observe(100, None)
     decision = a.decide(100, wanted=True)
@@ -173,7 +173,7 @@ def test_write_with_a_lost_response_is_confirmed_by_a_renewal() -> None:
     assert a.is_held(105)
 
 
-def test_lease_expires_when_unchanged_for_its_duration_on_the_local_clock() -> None:
+def test_lease_expires_when_unchanged_for_its_duration_on_the_local_clock():
     record = LeaseRecord(holder="a", term=3, duration_ms=150, version="1")
     b = LeaseKeeper("b", TIMINGS)
     b.observe(1_000_000, record)
@@ -192,14 +192,14 @@ def test_lease_expires_when_unchanged_for_its_duration_on_the_local_clock() -> N
         ({"retry_period_ms": 0}, "retry_period_ms"),
     ],
 )
-def test_timings_that_allow_two_holders_are_rejected(timings: dict[str, int], field: str) -> None:
+def test_timings_that_allow_two_holders_are_rejected(timings, field):
     with pytest.raises(InvalidField) as caught:
         LeaseTimings(**{"duration_ms": 50, "renew_deadline_ms": 30, "retry_period_ms": 10, **timings})
     assert caught.value.field == field
 
 
 @pytest.mark.parametrize("seed", few_of(range(60), 5, 20))
-def test_random_delays_never_cause_two_holders_or_a_reused_term(seed: int) -> None:
+def test_random_delays_never_cause_two_holders_or_a_reused_term(seed):
     """The candidates have offset clocks, stall at random, and lose or delay writes."""
     rng = random.Random(seed)
     store = Store()
@@ -233,7 +233,7 @@ def edit_record(store: Store, **changes: Any) -> None:
     store.record = replace(store.record, version=f"v{store.writes}", **changes)
 
 
-def test_excessive_duration_in_the_record_is_capped() -> None:
+def test_excessive_duration_in_the_record_is_capped():
     store, a = Store(), LeaseKeeper("a", TIMINGS)
     poll(a, store, 100)
     edit_record(store, holder="somebody", duration_ms=86_400_000)
@@ -244,7 +244,7 @@ def test_excessive_duration_in_the_record_is_capped() -> None:
     assert a.view(310) == (2, "a")
 
 
-def test_holder_reacquires_in_a_higher_term_if_its_term_was_lowered() -> None:
+def test_holder_reacquires_in_a_higher_term_if_its_term_was_lowered():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     poll(a, store, 100, floor=6)
     poll(b, store, 101)
@@ -256,7 +256,7 @@ def test_holder_reacquires_in_a_higher_term_if_its_term_was_lowered() -> None:
     assert a.view(103) == (8, "a")
 
 
-def test_manually_assigned_holder_starts_a_new_term() -> None:
+def test_manually_assigned_holder_starts_a_new_term():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     poll(a, store, 100)
     poll(b, store, 101)
@@ -267,7 +267,7 @@ def test_manually_assigned_holder_starts_a_new_term() -> None:
     assert (a.view(103), a.is_held(103)) == ((2, "b"), False)
 
 
-def test_manually_cleared_lease_is_acquired_in_a_higher_term() -> None:
+def test_manually_cleared_lease_is_acquired_in_a_higher_term():
     store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
     poll(a, store, 100)
     edit_record(store, holder=None)

@@ -1,14 +1,11 @@
 """Tests for a planned transfer of the leader lease: authorizing the request, and the handover itself."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 
 import pytest
 
 from agentworld_core.errors import (
-    AgentWorldError,
     InvalidField,
     InvalidSignature,
     NotFound,
@@ -40,7 +37,7 @@ def transfer_request(*, by: str = "gov", **changes: object) -> WriterTransfer:
 
 
 class TestTransferRequest:
-    def test_governance_can_request_a_transfer_to_a_member(self) -> None:
+    def test_governance_can_request_a_transfer_to_a_member(self):
         check_transfer(transfer_request(), FOUR, now_ms=NOW)
         check_term(transfer_request(), Leader("a", 3))
 
@@ -56,25 +53,23 @@ class TestTransferRequest:
             (transfer_request(target_id="z"), NotFound, "target_id"),
         ],
     )
-    def test_request_with_an_invalid_world_signature_expiry_or_target_is_rejected(
-        self, given: WriterTransfer, kind: type[AgentWorldError], field: str
-    ) -> None:
+    def test_request_with_an_invalid_world_signature_expiry_or_target_is_rejected(self, given, kind, field):
         with pytest.raises(kind) as refused:
             check_transfer(given, FOUR, now_ms=NOW)
         assert refused.value.field == field
 
-    def test_request_signed_with_a_revoked_governance_key_is_rejected(self) -> None:
+    def test_request_signed_with_a_revoked_governance_key_is_rejected(self):
         with pytest.raises(Unauthorized):
             check_transfer(transfer_request(), FOUR, revoked_key_ids=[signer("gov").key_id], now_ms=NOW)
 
     @pytest.mark.parametrize("leader", [Leader("a", 2), Leader("a", 4), Leader(None, 3)])
-    def test_request_is_valid_only_in_its_term_while_the_lease_is_held(self, leader: Leader) -> None:
+    def test_request_is_valid_only_in_its_term_while_the_lease_is_held(self, leader):
         with pytest.raises(StateMismatch):
             check_term(transfer_request(), leader)
 
 
 class TestHandover:
-    def test_successor_gets_the_lease_before_any_other_candidate(self) -> None:
+    def test_successor_gets_the_lease_before_any_other_candidate(self):
         store = Store()
         a, b, c = (LeaseKeeper(name, TIMINGS) for name in "abc")
         poll(a, store, 100)
@@ -95,7 +90,7 @@ class TestHandover:
         assert b.view(106) == (2, "b")
         assert (store.record.holder, store.record.term) == ("b", 2)
 
-    def test_unresponsive_successor_loses_the_lease_after_one_duration(self) -> None:
+    def test_unresponsive_successor_loses_the_lease_after_one_duration(self):
         store, a, c = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("c", TIMINGS)
         poll(a, store, 100)
         a.observe(105, store.record)
@@ -109,7 +104,7 @@ class TestHandover:
         assert poll(a, store, 155) == "acquire"
         assert store.record.term == 3
 
-    def test_successor_that_does_not_want_the_lease_releases_it(self) -> None:
+    def test_successor_that_does_not_want_the_lease_releases_it(self):
         store, a, b, c = Store(), *(LeaseKeeper(name, TIMINGS) for name in "abc")
         poll(a, store, 100)
         a.observe(105, store.record)
@@ -119,7 +114,7 @@ class TestHandover:
         assert poll(b, store, 106, wanted=False) == "release"
         assert poll(c, store, 107) == "acquire"
 
-    def test_holder_renews_if_the_transfer_write_was_lost(self) -> None:
+    def test_holder_renews_if_the_transfer_write_was_lost(self):
         store, a = Store(), LeaseKeeper("a", TIMINGS)
         poll(a, store, 100)
         a.observe(105, store.record)
@@ -127,7 +122,7 @@ class TestHandover:
         assert poll(a, store, 106) == "renew"
         assert a.view(106) == (1, "a")
 
-    def test_only_the_current_holder_can_transfer_the_lease(self) -> None:
+    def test_only_the_current_holder_can_transfer_the_lease(self):
         store, a, b = Store(), LeaseKeeper("a", TIMINGS), LeaseKeeper("b", TIMINGS)
         poll(a, store, 100)
         b.observe(101, store.record)
@@ -138,7 +133,7 @@ class TestHandover:
         assert (decision.holder, decision.term) == ("a", 1), "its deadline has passed"
 
     @pytest.mark.parametrize("seed", few_of(range(40), 5, 15))
-    def test_random_transfers_never_cause_two_holders_or_a_lower_term(self, seed: int) -> None:
+    def test_random_transfers_never_cause_two_holders_or_a_lower_term(self, seed):
         """Nodes run in random order, writes are lost or delayed, and the successor may not exist."""
         rng = random.Random(seed)
         store = Store()

@@ -1,9 +1,6 @@
 """Tests for the mempool: admission limits, batch order, expiry, and waiting for gaps in an actor's nonces."""
 
-from __future__ import annotations
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.events import Timeouts
@@ -39,7 +36,7 @@ def next_batch(mempool: Mempool, now_ms: int = SMALL_GAP_WAIT_MS, **limits: int)
     return [(item.actor_id, item.nonce) for item in mempool.take_batch(now_ms)]
 
 
-def test_adding_the_same_action_twice_changes_nothing() -> None:
+def test_adding_the_same_action_twice_changes_nothing():
     mempool = pool()
     assert next_batch(mempool) == []
     first = mempool.add(action("a", 1))
@@ -50,7 +47,7 @@ def test_adding_the_same_action_twice_changes_nothing() -> None:
     assert mempool.get("0" * 64) is None
 
 
-def test_a_pending_nonce_or_an_action_larger_than_a_batch_is_rejected_without_a_retry_delay() -> None:
+def test_a_pending_nonce_or_an_action_larger_than_a_batch_is_rejected_without_a_retry_delay():
     mempool = pool(batch=512)
     mempool.add(action("a", 1))
     for refused, error in ((action("a", 1, padding=1), NonceUsed), (action("a", 2, padding=2048), TooLarge)):
@@ -63,7 +60,7 @@ def test_a_pending_nonce_or_an_action_larger_than_a_batch_is_rejected_without_a_
 
 
 @pytest.mark.parametrize(("padding", "count"), [(0, 10), (5000, 2), (20_000, 1)])
-def test_an_agent_with_a_player_token_has_a_share_of_the_count_and_the_bytes(padding: int, count: int) -> None:
+def test_an_agent_with_a_player_token_has_a_share_of_the_count_and_the_bytes(padding, count):
     mempool = pool(max_actions=160)
     for nonce in range(count):
         mempool.add(action("eve", nonce, padding=padding), source=agent_source("eve"))
@@ -73,7 +70,7 @@ def test_an_agent_with_a_player_token_has_a_share_of_the_count_and_the_bytes(pad
     mempool.add(action("ada", 0, padding=padding), source=agent_source("ada"))
 
 
-def test_per_actor_limit_spares_other_actors_and_forwarded_actions() -> None:
+def test_per_actor_limit_spares_other_actors_and_forwarded_actions():
     mempool = pool(max_per_actor=1)
     mempool.add(action("a", 1))
     with pytest.raises(ActorLimit) as caught:
@@ -83,7 +80,7 @@ def test_per_actor_limit_spares_other_actors_and_forwarded_actions() -> None:
     assert mempool.add(action("a", 2), forwarded=True), "another node has counted it"
 
 
-def test_full_mempool_rejects_new_actions_and_keeps_old_ones() -> None:
+def test_full_mempool_rejects_new_actions_and_keeps_old_ones():
     mempool = pool(max_actions=2)
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
@@ -94,7 +91,7 @@ def test_full_mempool_rejects_new_actions_and_keeps_old_ones() -> None:
     assert next_batch(mempool) == [("a", 1), ("b", 1)]
 
 
-def test_byte_limit_is_enforced_and_removal_frees_bytes() -> None:
+def test_byte_limit_is_enforced_and_removal_frees_bytes():
     mempool = pool(max_bytes=SIZE * 2)
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
@@ -106,7 +103,7 @@ def test_byte_limit_is_enforced_and_removal_frees_bytes() -> None:
     assert mempool.bytes <= SIZE * 2
 
 
-def test_batch_is_in_arrival_order_across_actors_and_nonce_order_per_actor() -> None:
+def test_batch_is_in_arrival_order_across_actors_and_nonce_order_per_actor():
     mempool = pool()
     for actor, nonce in (("a", 5), ("b", 1), ("a", 2), ("c", 1), ("a", 3)):
         mempool.add(action(actor, nonce))
@@ -114,7 +111,7 @@ def test_batch_is_in_arrival_order_across_actors_and_nonce_order_per_actor() -> 
     assert next_batch(mempool, max_actions=2) == [("a", 2), ("b", 1)]
 
 
-def test_batch_ends_before_the_first_action_that_does_not_fit() -> None:
+def test_batch_ends_before_the_first_action_that_does_not_fit():
     mempool = pool()
     mempool.add(action("a", 1))
     mempool.add(action("b", 1, padding=900))
@@ -124,7 +121,7 @@ def test_batch_ends_before_the_first_action_that_does_not_fit() -> None:
     assert next_batch(mempool, max_bytes=SIZE * 2) == [("a", 1), ("c", 1)]
 
 
-def test_actions_stay_in_the_mempool_until_they_are_removed() -> None:
+def test_actions_stay_in_the_mempool_until_they_are_removed():
     mempool = pool()
     mempool.add(action("a", 1))
     mempool.add(action("b", 1))
@@ -134,7 +131,7 @@ def test_actions_stay_in_the_mempool_until_they_are_removed() -> None:
     assert mempool.add(action("a", 1))
 
 
-def test_default_mempool_and_batch_limits() -> None:
+def test_default_mempool_and_batch_limits():
     node = NodeConfig(world_id="w", node_id="n")
     limits = MempoolLimits()
     assert (limits.max_actions, limits.max_per_actor) == (10_000, 256)
@@ -143,7 +140,7 @@ def test_default_mempool_and_batch_limits() -> None:
     assert BatchLimits() == BatchLimits(max_actions=512, max_bytes=512 * 1024)
 
 
-def test_per_source_limit_covers_all_its_actors_and_spares_other_sources(text_snapshot: SnapshotAssertion) -> None:
+def test_per_source_limit_covers_all_its_actors_and_spares_other_sources(text_snapshot):
     mempool = Mempool(MempoolLimits(max_actions=100, max_per_source=2), BatchLimits())
     for actor in ("a", "b"):
         assert mempool.add(action(actor, 1), source="client x")
@@ -162,7 +159,7 @@ def test_per_source_limit_covers_all_its_actors_and_spares_other_sources(text_sn
     assert mempool._sources == {}
 
 
-def test_action_counts_against_the_first_source_that_sent_it() -> None:
+def test_action_counts_against_the_first_source_that_sent_it():
     mempool = Mempool(MempoolLimits(max_per_source=1), BatchLimits())
     mempool.add(action("a", 1), source="client x")
     assert mempool.add(action("a", 1), source="peer y").source == "client x"
@@ -171,9 +168,7 @@ def test_action_counts_against_the_first_source_that_sent_it() -> None:
 
 
 @pytest.mark.parametrize(("limit", "source"), [(0, "client x"), (1, "")])
-def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(
-    limit: int, source: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(limit, source, text_snapshot):
     mempool = Mempool(MempoolLimits(max_actions=3, max_per_source=limit), BatchLimits())
     assert all(mempool.add(action(actor, 1), source=source) for actor in ("a", "b", "c"))
     with pytest.raises(Busy) as caught:
@@ -181,7 +176,7 @@ def test_per_source_limit_does_not_apply_if_it_is_zero_or_the_source_is_empty(
     assert str(caught.value) == text_snapshot
 
 
-def test_only_actions_older_than_the_expiry_are_dropped() -> None:
+def test_only_actions_older_than_the_expiry_are_dropped():
     mempool = Mempool(MempoolLimits(expiry_ms=100, max_per_source=2), BatchLimits())
     mempool.add(action("a", 1), source="client x", now_ms=1_000)
     mempool.add(action("b", 1), source="client x", now_ms=1_050)
@@ -199,7 +194,7 @@ def test_only_actions_older_than_the_expiry_are_dropped() -> None:
     assert [item.action for item in mempool] == [action("a", 1)]
 
 
-def test_the_later_actions_of_an_agent_expire_with_the_earlier_one() -> None:
+def test_the_later_actions_of_an_agent_expire_with_the_earlier_one():
     mempool = Mempool(MempoolLimits(expiry_ms=100), BatchLimits())
     mempool.add(action("a", 2), now_ms=0)
     for name, nonce in (("a", 1), ("a", 3), ("b", 3)):
@@ -207,14 +202,14 @@ def test_the_later_actions_of_an_agent_expire_with_the_earlier_one() -> None:
     assert mempool.expire(101) == [action("a", 2), action("a", 3)]
 
 
-def test_zero_expiry_disables_expiration() -> None:
+def test_zero_expiry_disables_expiration():
     mempool = Mempool(MempoolLimits(expiry_ms=0), BatchLimits())
     mempool.add(action("a", 1))
     assert mempool.expire(10**12) == []
     assert len(mempool) == 1
 
 
-def test_node_config_defaults_the_per_source_limit_to_half_and_checks_ranges() -> None:
+def test_node_config_defaults_the_per_source_limit_to_half_and_checks_ranges():
     facts = {"world_id": "w", "node_id": "n", "data_folder": "/d", "genesis_file": "/g", "identity_file": "/i"}
     facts |= {"key_folder": "/k"}
 
@@ -230,7 +225,7 @@ def test_node_config_defaults_the_per_source_limit_to_half_and_checks_ranges() -
         assert caught.value.field == next(iter(wrong))
 
 
-def test_action_after_a_nonce_gap_waits_for_the_missing_actions() -> None:
+def test_action_after_a_nonce_gap_waits_for_the_missing_actions():
     mempool = pool()
     for nonce in (7, 8):
         mempool.add(action("a", nonce), now_ms=100, next_nonce=5)
@@ -246,7 +241,7 @@ def test_action_after_a_nonce_gap_waits_for_the_missing_actions() -> None:
     assert [one.nonce for one in mempool.take_batch(200) if one.actor_id == "a"] == [5, 6, 7, 8]
 
 
-def test_action_is_released_if_its_nonce_gap_does_not_close_in_time() -> None:
+def test_action_is_released_if_its_nonce_gap_does_not_close_in_time():
     mempool = pool()
     mempool.add(action("a", 7), now_ms=100, next_nonce=5)
     assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7]
@@ -254,7 +249,7 @@ def test_action_is_released_if_its_nonce_gap_does_not_close_in_time() -> None:
     assert [one.nonce for one in mempool.take_batch(100 + SMALL_GAP_WAIT_MS)] == [7, 8], "it has waited for both"
 
 
-def test_time_spent_on_admitting_actions_does_not_count_toward_a_gap_wait() -> None:
+def test_time_spent_on_admitting_actions_does_not_count_toward_a_gap_wait():
     mempool = pool()
     with mempool.gap_clock.stopped(iter([0, 1000]).__next__):
         mempool.add(action("a", 7), now_ms=100, next_nonce=5)
@@ -266,7 +261,7 @@ def test_time_spent_on_admitting_actions_does_not_count_toward_a_gap_wait() -> N
     assert [mempool.is_ready(ms + SMALL_GAP_WAIT_MS) for ms in (1199, 1200)] == [False, True]
 
 
-def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_leaders_turn() -> None:
+def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_leaders_turn():
     mempool = pool()
     with mempool.gap_clock.stopped(lambda: 0):
         for name, nonce in (("a", 7), ("b", 5), ("c", 5_000)):
@@ -277,7 +272,7 @@ def test_a_flood_prolongs_only_the_wait_for_a_small_gap_and_ends_in_the_leaders_
     assert sum(map(Timeouts().propose, range(LEADER_ATTEMPTS))) > MAX_GAP_WAIT_MS
 
 
-def test_actions_after_a_large_nonce_gap_wait_briefly_and_are_ordered() -> None:
+def test_actions_after_a_large_nonce_gap_wait_briefly_and_are_ordered():
     mempool = pool()
     mempool.add(action("a", 2_000), now_ms=100, next_nonce=5)
     assert not mempool.is_ready(99 + LARGE_GAP_WAIT_MS)
@@ -287,7 +282,7 @@ def test_actions_after_a_large_nonce_gap_wait_briefly_and_are_ordered() -> None:
     assert [one.nonce for one in mempool.take_batch(99 + 2 * LARGE_GAP_WAIT_MS)] == [1_000, 1_001, 2_000]
 
 
-def test_large_nonce_gap_preserves_the_arrival_order_across_actors() -> None:
+def test_large_nonce_gap_preserves_the_arrival_order_across_actors():
     mempool = pool()
     mempool.add(action("a", 5), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1_000), now_ms=100, next_nonce=5)  # b has acted before and restarts at a higher nonce
@@ -296,7 +291,7 @@ def test_large_nonce_gap_preserves_the_arrival_order_across_actors() -> None:
     assert next_batch(mempool, 100 + LARGE_GAP_WAIT_MS) == [("a", 5), ("b", 1_000), ("a", 6)]
 
 
-def test_repeated_nonce_gaps_delay_other_actors_only_briefly() -> None:
+def test_repeated_nonce_gaps_delay_other_actors_only_briefly():
     mempool = pool()
     mempool.add(action("a", 5_000), now_ms=100, next_nonce=5)
     mempool.add(action("b", 1), now_ms=100)
@@ -306,7 +301,7 @@ def test_repeated_nonce_gaps_delay_other_actors_only_briefly() -> None:
 
 
 @pytest.mark.parametrize(("following", "nonce"), [(0, 9), (5, 5), (5, 4)])
-def test_action_of_a_new_actor_or_without_a_nonce_gap_is_ready_immediately(following: int, nonce: int) -> None:
+def test_action_of_a_new_actor_or_without_a_nonce_gap_is_ready_immediately(following, nonce):
     mempool = pool()
     mempool.add(action("a", nonce), now_ms=100, next_nonce=following)
     assert mempool.is_ready(100)

@@ -1,7 +1,5 @@
 """Tests for origin announcements, which tell peers the client and the sender behind each signing key."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.codec import decode, encode
@@ -19,7 +17,7 @@ from agentworld_core.ordering.origins import (
 A, B, C = (bytes([number]) * 32 for number in range(3))
 
 
-def test_a_key_is_announced_when_it_is_new_has_changed_or_is_due() -> None:
+def test_a_key_is_announced_when_it_is_new_has_changed_or_is_due():
     announcer = OriginAnnouncer(first_number=100)
     keys = [(A, "x", 1), (B, "y", 2), (A, "x", 1), (C, "x", 1)]
     everything = [ActionOrigins((A, B, C), (100, 101, 100), (1, 2, 1))]
@@ -30,7 +28,7 @@ def test_a_key_is_announced_when_it_is_new_has_changed_or_is_due() -> None:
     assert announcer.announce([(C, "x", 3)], now_ms=ANNOUNCE_INTERVAL_MS) == [ActionOrigins((C,), (100,), (3,))]
 
 
-def test_many_keys_are_split_into_messages_that_a_peer_accepts() -> None:
+def test_many_keys_are_split_into_messages_that_a_peer_accepts():
     keys = [(number.to_bytes(32), "x", 2**64 - 1) for number in range(2500)]
     peers = PeerOrigins()
     for message in OriginAnnouncer(first_number=2**63).announce(keys, now_ms=0):
@@ -38,7 +36,7 @@ def test_many_keys_are_split_into_messages_that_a_peer_accepts() -> None:
     assert {peers.get("gateway", key) for key, _, _ in keys} == {(2**63, 2**64 - 1)}
 
 
-def test_announcements_are_bounded_and_apply_to_their_peer_only(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_announcements_are_bounded_and_apply_to_their_peer_only(monkeypatch):
     monkeypatch.setattr(origins, "MAX_ENTRIES", 2)
     peers = PeerOrigins()
     peers.record("gateway", ActionOrigins((A, B, C), (1, 2, 3), (4, 5, 6)))

@@ -1,7 +1,5 @@
 """Tests for the token-bucket rate limiter: allowed rates, reported wait times, and the bound on tracked sources."""
 
-from __future__ import annotations
-
 import copy
 import dataclasses
 from fractions import Fraction
@@ -76,7 +74,7 @@ def test_clock_that_stops_or_moves_backward_neither_adds_nor_removes_tokens(limi
     assert limiter.take("a", now_ms=now + wait) == 1
 
 
-def test_only_full_buckets_are_evicted_and_new_sources_wait_for_an_eviction() -> None:
+def test_only_full_buckets_are_evicted_and_new_sources_wait_for_an_eviction():
     limiter = RateLimiter(RateLimit(per_second=1, burst=4), max_sources=2)
     assert limiter.take("a", now_ms=0, max_count=9) == 4
     assert limiter.take("b", now_ms=0) == 1
@@ -89,7 +87,7 @@ def test_only_full_buckets_are_evicted_and_new_sources_wait_for_an_eviction() ->
     assert limiter.take("a", now_ms=4000) == 0, "a, who was forgotten, is a newcomer"
 
 
-def test_full_table_admits_new_sources_without_growing() -> None:
+def test_full_table_admits_new_sources_without_growing():
     limiter = RateLimiter(RateLimit(per_second=1, burst=1))
     for number in range(MAX_SOURCES):
         assert limiter.take(f"s{number}", now_ms=number) == 1
@@ -98,7 +96,7 @@ def test_full_table_admits_new_sources_without_growing() -> None:
     assert len(limiter) == len(limiter._queue) == MAX_SOURCES
 
 
-def test_node_config_parses_the_rate_limit_and_rejects_invalid_values() -> None:
+def test_node_config_parses_the_rate_limit_and_rejects_invalid_values():
     facts = {"world_id": "aurora", "node_id": "g0", "roles": ["gateway"]}
     facts |= {"data_folder": "/d", "genesis_file": "/g", "identity_file": "/i"}
     plain = NodeConfig.from_dict(facts)

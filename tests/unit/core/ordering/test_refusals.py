@@ -1,7 +1,5 @@
 """No action of a client overtakes one that it has yet to send again."""
 
-from __future__ import annotations
-
 import random
 from collections import deque
 from types import SimpleNamespace

@@ -1,7 +1,5 @@
 """Agents share a leader's time by the work that they cause. The leader of these tests has a simulated clock."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import random

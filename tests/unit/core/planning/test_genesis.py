@@ -1,7 +1,6 @@
 """Tests for building and signing the genesis of a planned world."""
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import InvalidField
@@ -34,7 +33,7 @@ def genesis_of(plan: Topology) -> Genesis:
     return build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1_000)
 
 
-def test_signed_genesis_verifies_and_is_deterministic() -> None:
+def test_signed_genesis_verifies_and_is_deterministic():
     plan = plan_world(world(validators={"replicas": 4}), [], [])
     genesis = sign_genesis(genesis_of(plan), [ROOT])
     check_first_directory(genesis.directory)
@@ -44,12 +43,12 @@ def test_signed_genesis_verifies_and_is_deterministic() -> None:
     assert encode(sign_genesis(genesis_of(plan), [ROOT])) == encode(genesis)
 
 
-def test_leaving_validators_are_not_in_the_genesis() -> None:
+def test_leaving_validators_are_not_in_the_genesis():
     plan = plan_world(world(), [validator("v", drain=True)], [])
     assert [member.member_id for member in genesis_of(plan).directory.members] == ["aurora-0"]
 
 
-def test_too_few_governance_signers_are_rejected(text_snapshot: SnapshotAssertion) -> None:
+def test_too_few_governance_signers_are_rejected(text_snapshot):
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField) as caught:
         sign_genesis(genesis_of(plan), [signer("stranger")])
@@ -57,7 +56,7 @@ def test_too_few_governance_signers_are_rejected(text_snapshot: SnapshotAssertio
     assert str(caught.value) == text_snapshot
 
 
-def test_genesis_requires_peer_ids_governance_keys_and_validators() -> None:
+def test_genesis_requires_peer_ids_governance_keys_and_validators():
     plan = plan_world(world(), [], [])
     with pytest.raises(InvalidField, match="aurora-0"):
         build_genesis(plan, {}, keys(plan), created_at_ms=1)

@@ -5,7 +5,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
@@ -63,13 +62,13 @@ def problem(found: ResolvedModules) -> InvalidField:
     return found.problems[0]
 
 
-def test_code_and_manifest_are_read_from_the_config_map() -> None:
+def test_code_and_manifest_are_read_from_the_config_map():
     found = resolve_modules(spec(), config_maps=GOOD)
     assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
     assert referenced_config_maps(spec()) == ("counter",)
 
 
-def test_manifest_can_be_named_after_the_code_and_omit_its_hash() -> None:
+def test_manifest_can_be_named_after_the_code_and_omit_its_hash():
     own = {key: value for key, value in MANIFEST.items() if key != "wasm_hash"}
     found = resolve_modules(
         spec(), config_maps=source(counter__wasm=CODE, manifest__json=b"of another", counter__json=own)
@@ -77,7 +76,7 @@ def test_manifest_can_be_named_after_the_code_and_omit_its_hash() -> None:
     assert found == ResolvedModules((genesis_module(MANIFEST, CODE),), ())
 
 
-def test_blob_reference_is_resolved_by_content_id() -> None:
+def test_blob_reference_is_resolved_by_content_id():
     blobs = spec(item(blob=content_id(CODE)))
     assert references_blobs(blobs)
     assert referenced_config_maps(blobs) == ()
@@ -89,7 +88,7 @@ def test_blob_reference_is_resolved_by_content_id() -> None:
     assert "agentworld.dev/artifact=true" in missing.remedy
 
 
-def test_modules_are_sorted_by_id() -> None:
+def test_modules_are_sorted_by_id():
     other = {**MANIFEST, "module_id": "a"}
     maps = {**GOOD, **source("a", counter__wasm=CODE, counter__json=other)}
     where: dict[str, Any] = {"configMapKeyRef": {"name": "a", "key": "counter.wasm"}}
@@ -131,14 +130,14 @@ INVALID_MODULES = {
 
 
 @pytest.mark.parametrize("case", INVALID_MODULES)
-def test_invalid_module_is_reported_with_its_field_and_cause(case: str, text_snapshot: SnapshotAssertion) -> None:
+def test_invalid_module_is_reported_with_its_field_and_cause(case, text_snapshot):
     maps, field = INVALID_MODULES[case]
     found = problem(resolve_modules(spec(), config_maps=maps))
     assert str(found.field).endswith(field)
     assert str(found) == text_snapshot
 
 
-def test_problems_of_all_modules_are_reported_together() -> None:
+def test_problems_of_all_modules_are_reported_together():
     where: dict[str, Any] = {"configMapKeyRef": {"name": "gone", "key": "x"}}
     found = resolve_modules(spec(item("a", **where), item("b", **where), item()), config_maps=GOOD)
     assert [str(item.field) for item in found.problems] == [
@@ -146,7 +145,7 @@ def test_problems_of_all_modules_are_reported_together() -> None:
     ]
 
 
-def test_modules_above_the_total_size_limit_are_rejected() -> None:
+def test_modules_above_the_total_size_limit_are_rejected():
     padded = CODE + b"\0\x82\x80\x20\1x" + bytes(512 * 1024)
     assert len(padded) == len(CODE) + 4 + 2 + 512 * 1024
     maps: dict[str, ArtifactSource] = {}
@@ -172,13 +171,13 @@ def test_modules_above_the_total_size_limit_are_rejected() -> None:
         ({"url": "x"}, "artifact.url"),
     ],
 )
-def test_invalid_artifact_reference_is_rejected_with_its_field(artifact: dict[str, Any], field: str) -> None:
+def test_invalid_artifact_reference_is_rejected_with_its_field(artifact, field):
     with pytest.raises(InvalidManifest) as caught:
         world(genesis={"modules": [item(**artifact)]})
     assert f"spec.genesis.modules[0].{field}" in [violation.field for violation in caught.value.violations]
 
 
-def test_genesis_cannot_be_built_until_its_modules_are_resolved() -> None:
+def test_genesis_cannot_be_built_until_its_modules_are_resolved():
     plan = plan_world(world(genesis={"modules": [item()]}), [], [])
     with pytest.raises(InvalidField, match=r"^spec\.genesis\.modules: "):
         build_genesis(plan, peer_ids(plan), keys(plan), created_at_ms=1)
@@ -189,7 +188,7 @@ def test_genesis_cannot_be_built_until_its_modules_are_resolved() -> None:
     assert modules_differ_from_genesis(spec(item(version="2")), genesis.modules)
 
 
-def test_parent_state_is_resolved_and_modules_are_checked_against_it(text_snapshot: SnapshotAssertion) -> None:
+def test_parent_state_is_resolved_and_modules_are_checked_against_it(text_snapshot):
     chain = module_world()
     state, where = (
         encode(export_fork_state(chain.state)),
@@ -215,9 +214,7 @@ def test_parent_state_is_resolved_and_modules_are_checked_against_it(text_snapsh
     [(b"text", "spec.genesis.state: ConfigMap past, s"), (None, "spec.genesis.state.configMapKeyRef.name")],
     ids=["invalid", "missing"],
 )
-def test_missing_or_invalid_parent_state_is_reported(
-    data: bytes | None, field: str, text_snapshot: SnapshotAssertion
-) -> None:
+def test_missing_or_invalid_parent_state_is_reported(data, field, text_snapshot):
     maps = {} if data is None else {"past": ArtifactSource("ConfigMap past", {"s": data})}
     wanted = world(genesis={"state": {"configMapKeyRef": {"name": "past", "key": "s"}}})
     found = problem(resolve_modules(wanted.spec.genesis, config_maps=maps))
@@ -225,7 +222,7 @@ def test_missing_or_invalid_parent_state_is_reported(
     assert str(found) == text_snapshot
 
 
-def test_world_cannot_be_forked_from_its_own_state(text_snapshot: SnapshotAssertion) -> None:
+def test_world_cannot_be_forked_from_its_own_state(text_snapshot):
     where = {"configMapKeyRef": {"name": "past", "key": "s"}}
     plan, state = plan_world(world(genesis={"state": where}), (), ()), encode(export_fork_state(module_world().state))
     with pytest.raises(InvalidField) as caught:

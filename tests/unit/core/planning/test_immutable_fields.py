@@ -1,11 +1,8 @@
 """Tests for immutable spec fields. ``check_change`` must agree with the CEL rules that the API server enforces."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.resources import World, parse_manifest
 from agentworld_core.messages import Parameters
@@ -33,7 +30,7 @@ def settled(case: Case) -> bool:
 
 
 @pytest.mark.parametrize("case", EDITS, ids=lambda case: case.name)
-def test_edit_validation_matches_the_crd_rules(case: Case, text_snapshot: SnapshotAssertion) -> None:
+def test_edit_validation_matches_the_crd_rules(case, text_snapshot):
     old, new = parse_manifest(case.before), parse_manifest(case.manifest)
     unknown_key_ids = (case.before or {}).get("status", {}).get("unknownKeyIds", ())
     violations = check_change(old, new, settled=settled(case), unknown_key_ids=unknown_key_ids)
@@ -47,12 +44,12 @@ def test_edit_validation_matches_the_crd_rules(case: Case, text_snapshot: Snapsh
         assert violations == []
 
 
-def test_cases_include_at_least_20_rejected_edits() -> None:
+def test_cases_include_at_least_20_rejected_edits():
     assert len([case for case in EDITS if case.violates]) >= 20
 
 
 @pytest.mark.parametrize("manifest", [world(), validator(), key()], ids=["World", "Validator", "MembershipKey"])
-def test_unchanged_manifest_is_allowed(manifest: dict[str, object]) -> None:
+def test_unchanged_manifest_is_allowed(manifest):
     assert check_change(parse_manifest(manifest), parse_manifest(manifest)) == []
 
 
@@ -61,14 +58,14 @@ def test_unchanged_manifest_is_allowed(manifest: dict[str, object]) -> None:
     [("10Gi", "10Gi", True), ("10Gi", "10240Mi", True), ("1.5Gi", "1536Mi", True), ("1Gi", "1G", False),
      ("1000m", "1", True), ("1", "999m", False), ("1Ti", "1023Gi", False), ("2k", "2000", True)],
 )  # fmt: skip
-def test_storage_sizes_are_compared_by_quantity(before: str, after: str, allowed: bool) -> None:
+def test_storage_sizes_are_compared_by_quantity(before, after, allowed):
     old = parse_manifest(world("validators.template.storage.size", before))
     new = parse_manifest(world("validators.template.storage.size", after))
 
     assert (check_change(old, new) == []) is allowed
 
 
-def test_all_violations_are_reported_together() -> None:
+def test_all_violations_are_reported_together():
     old = parse_manifest(key(generation=4))
     new = parse_manifest(key(generation=2, validator="aurora-1", world="borealis"))
 
@@ -79,7 +76,7 @@ def test_all_violations_are_reported_together() -> None:
     ]
 
 
-def test_comparing_different_objects_raises_an_error(text_snapshot: SnapshotAssertion) -> None:
+def test_comparing_different_objects_raises_an_error(text_snapshot):
     with pytest.raises(ValueError, match="manifest") as other_name:
         check_change(parse_manifest(key(name="a")), parse_manifest(key(name="b")))
     with pytest.raises(ValueError, match="manifest") as other_kind:
@@ -87,7 +84,7 @@ def test_comparing_different_objects_raises_an_error(text_snapshot: SnapshotAsse
     assert str(other_name.value) == str(other_kind.value) == text_snapshot
 
 
-def test_fields_that_differ_from_the_genesis_are_reported() -> None:
+def test_fields_that_differ_from_the_genesis_are_reported():
     first = parse_manifest(world())
     assert isinstance(first, World)
     parameters = world_parameters(first)
@@ -101,7 +98,7 @@ def test_fields_that_differ_from_the_genesis_are_reported() -> None:
     ]
 
 
-def test_every_genesis_parameter_is_compared_if_it_is_set() -> None:
+def test_every_genesis_parameter_is_compared_if_it_is_set():
     given = parse_manifest(
         world(
             consensus={"blockInterval": "1s", "maxActions": 512, "maxPayloadBytes": 524288},
@@ -120,7 +117,7 @@ def test_every_genesis_parameter_is_compared_if_it_is_set() -> None:
     assert len(fields_overridden_by_genesis(given, dataclasses.replace(parameters, **other))) == len(other)
 
 
-def test_unset_fields_are_not_reported_as_overridden_by_the_genesis() -> None:
+def test_unset_fields_are_not_reported_as_overridden_by_the_genesis():
     silent = parse_manifest(world())
     assert isinstance(silent, World)
     released = Parameters(

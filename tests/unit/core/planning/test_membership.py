@@ -1,13 +1,10 @@
 """Tests for the pure functions that plan a world's membership changes, key rotations and revocations."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.manifests.resources import MembershipKey, Validator, World, parse_manifest
@@ -109,7 +106,7 @@ def with_planned_roles(current: Directory) -> Directory:
     )
 
 
-def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
+def test_replacing_a_revoked_key_takes_priority_over_adding_a_member():
     lost = statement(signer("aurora-1").key_id, GOVERNANCE)
     begun = membership_inputs(topology(5), with_planned_roles(directory()))
     rings = {**begun.rings, "aurora-1": ring("aurora-1", 1, 2)}
@@ -120,7 +117,7 @@ def test_replacing_a_revoked_key_takes_priority_over_adding_a_member() -> None:
     assert [item.key_id for item in proposed.revoked] == [lost.key_id]
 
 
-def test_member_with_an_unreadable_key_is_not_removed() -> None:
+def test_member_with_an_unreadable_key_is_not_removed():
     begun = membership_inputs(topology(), with_planned_roles(directory()))
     rings = {name: item for name, item in begun.rings.items() if name != "aurora-2"}
 
@@ -129,7 +126,7 @@ def test_member_with_an_unreadable_key_is_not_removed() -> None:
     assert "aurora-2" not in plan.rotations
 
 
-def test_protocol_version_is_upgraded_once_all_nodes_support_it() -> None:
+def test_protocol_version_is_upgraded_once_all_nodes_support_it():
     begun = membership_inputs(topology(governance={"rules": MAX_PROTOCOL_VERSION}), with_planned_roles(directory()))
     waiting = plan_membership(begun)
     assert waiting.publish is None
@@ -143,7 +140,7 @@ def test_protocol_version_is_upgraded_once_all_nodes_support_it() -> None:
     assert plan_membership(dataclasses.replace(begun, reports=known, current=after)).publish is None
 
 
-def test_removal_is_forced_by_an_annotation_on_the_world_or_on_all_leaving_validators() -> None:
+def test_removal_is_forced_by_an_annotation_on_the_world_or_on_all_leaving_validators():
     four = with_planned_roles(directory())
     current = dataclasses.replace(four, members=four.members[:3])
     assert isinstance(plan_membership(membership_inputs(topology(1), current)).members, RefusedChange)
@@ -162,7 +159,7 @@ def test_removal_is_forced_by_an_annotation_on_the_world_or_on_all_leaving_valid
     assert isinstance(plan_membership(membership_inputs(both, current)).members, DirectoryChanges)
 
 
-def test_threshold_and_fault_model_change_after_the_new_governance_keys_are_trusted() -> None:
+def test_threshold_and_fault_model_change_after_the_new_governance_keys_are_trusted():
     keys = [manifest("MembershipKey", name, world="aurora", purpose="Governance") for name in ("one", "two")]
     world = topology(4, *keys, governance={"keys": ["one", "two"], "threshold": 2}, consensus={"faultModel": "Crash"})
     current = with_planned_roles(directory())
@@ -179,7 +176,7 @@ def test_threshold_and_fault_model_change_after_the_new_governance_keys_are_trus
     assert sorted(key.key_id for key in proposed.governance) == sorted(signer(name).key_id for name in ("one", "two"))
 
 
-def test_revocation_gets_its_own_epoch_if_no_other_change_is_planned() -> None:
+def test_revocation_gets_its_own_epoch_if_no_other_change_is_planned():
     foreign = statement("f" * 32, GOVERNANCE)
     begun = membership_inputs(topology(), with_planned_roles(directory()), revoked=(revoked_key(foreign),))
 
@@ -190,7 +187,7 @@ def test_revocation_gets_its_own_epoch_if_no_other_change_is_planned() -> None:
     assert plan_membership(dataclasses.replace(begun, current=listed)).publish is None
 
 
-def test_next_directory_never_leaves_a_member_or_governance_without_a_key() -> None:
+def test_next_directory_never_leaves_a_member_or_governance_without_a_key():
     current = with_planned_roles(directory())
     gone = [revoked_key(statement(signer(name).key_id, GOVERNANCE)) for name in ("aurora-0", GOVERNANCE)]
 
@@ -199,7 +196,7 @@ def test_next_directory_never_leaves_a_member_or_governance_without_a_key() -> N
     assert len(proposed.reason or "") == 256
 
 
-def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key() -> None:
+def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key():
     current = first_directory({"a": 1})
     proposed = successor(current, DirectoryChanges(members=[member("a"), member("b")]))
 
@@ -217,16 +214,16 @@ def test_signed_successor_is_valid_only_if_it_follows_and_uses_no_revoked_key() 
     ("asked", "expected"),
     [({"generation": 1}, 2), ({"generation": 2}, 2), ({"generation": 3}, 3), ({"generation": 5}, 5)],
 )
-def test_spec_can_raise_the_generation_but_not_lower_it(asked: dict[str, int], expected: int) -> None:
+def test_spec_can_raise_the_generation_but_not_lower_it(asked, expected):
     assert wanted_generation(signing_key("k", **asked).spec, ring("k", 1, 2)) == expected
 
 
-def test_first_generation_is_taken_from_the_spec() -> None:
+def test_first_generation_is_taken_from_the_spec():
     assert wanted_generation(signing_key("k", generation=3).spec, KeyRing()) == 3
     assert KeyRing().newest is None
 
 
-def test_requested_rotation_does_not_wait_for_the_window_or_for_other_rotations() -> None:
+def test_requested_rotation_does_not_wait_for_the_window_or_for_other_rotations():
     rotation = {"interval": "24h", "overlap": "1h", "window": {"start": "22:00", "end": "02:00"}}
     plan = topology(4, *(signing_key(name, generation=2, rotation=rotation) for name in NAMES))
     at_noon = membership_inputs(plan, directory(), now_ms=12 * 3_600_000)
@@ -245,7 +242,7 @@ def revocation_plan(keys: list[MembershipKey], *, known: Any = (), away: Any = (
     return plan_revocations(keys, directory(), known, own_key_ids=made, present=present)
 
 
-def test_each_requested_revocation_is_signed_once() -> None:
+def test_each_requested_revocation_is_signed_once():
     lost, retired = signer("aurora-0").key_id, "f" * 32
     plan = revocation_plan([revoking("aurora-0", retired, lost)], made=[retired])
     assert [(wish.key, wish.entry.key_id, wish.forced) for wish in plan.sign] == [
@@ -255,13 +252,13 @@ def test_each_requested_revocation_is_signed_once() -> None:
     assert revocation_plan([revoking("aurora-0", lost)], known=[lost]) == RevocationPlan()
 
 
-def test_revocation_of_an_unknown_key_id_is_not_signed() -> None:
+def test_revocation_of_an_unknown_key_id_is_not_signed():
     plan = revocation_plan([revoking("aurora-0", "f" * 32)])
     assert plan == RevocationPlan(unknown=("f" * 32,))
     assert len(revocation_plan([revoking("aurora-0", "f" * 32)], made=["f" * 32]).sign) == 1
 
 
-def test_revocations_are_signed_in_batches_up_to_the_directory_limit(text_snapshot: SnapshotAssertion) -> None:
+def test_revocations_are_signed_in_batches_up_to_the_directory_limit(text_snapshot):
     lost = [f"{number:032x}" for number in range(MAX_REVOKED + 1)]
     keys = [revoking(f"old-{start}", *lost[start : start + 256]) for start in range(0, len(lost), 256)]
     begun = revocation_plan(keys, made=lost)
@@ -275,7 +272,7 @@ def test_revocations_are_signed_in_batches_up_to_the_directory_limit(text_snapsh
     assert full.refused[lost[-1]] == text_snapshot
 
 
-def test_members_can_change_when_revocations_exceed_the_directory_limit() -> None:
+def test_members_can_change_when_revocations_exceed_the_directory_limit():
     current = with_planned_roles(directory())
     urgent = revoked_key(statement(signer("aurora-2").key_id, GOVERNANCE))
     many = [RevokedKey(f"{number:032x}", "0" * 64) for number in range(MAX_REVOKED + 1)]
@@ -290,7 +287,7 @@ def test_members_can_change_when_revocations_exceed_the_directory_limit() -> Non
     assert after.revoked == proposed.revoked
 
 
-def test_revocations_that_would_break_the_quorum_wait_for_replacement_keys() -> None:
+def test_revocations_that_would_break_the_quorum_wait_for_replacement_keys():
     lost = [signer(name).key_id for name in NAMES]
     keys = [revoking(name, key_id) for name, key_id in zip(NAMES, lost, strict=True)]
 
@@ -314,15 +311,13 @@ def test_revocations_that_would_break_the_quorum_wait_for_replacement_keys() -> 
     ],
     ids=["all vote", "its own node is away", "another is away", "both are away", "waiting would not help"],
 )
-def test_key_is_replaced_before_revocation_if_the_reachable_quorum_needs_it(
-    away: list[str], known: list[str], at_once: bool
-) -> None:
+def test_key_is_replaced_before_revocation_if_the_reachable_quorum_needs_it(away, known, at_once):
     lost = signer("aurora-0").key_id
     plan = revocation_plan([revoking("aurora-0", lost)], away=away, known=[signer(name).key_id for name in known])
     assert (len(plan.sign), plan.replace_first) == ((1, ()) if at_once else (0, (lost,)))
 
 
-def test_replaced_key_is_revoked_even_if_members_are_unreachable() -> None:
+def test_replaced_key_is_revoked_even_if_members_are_unreachable():
     both = member("aurora-0", keys=[signer("aurora-0"), signer("new")])
     current = dataclasses.replace(directory(), members=with_member(directory(), both))
     plan = plan_revocations([revoking("aurora-0", signer("aurora-0").key_id)], current, [], present=["aurora-0"])

@@ -1,7 +1,5 @@
 """Tests for the settings that running nodes reload. They use the notation of the World's manifest."""
 
-from __future__ import annotations
-
 import dataclasses
 import itertools
 import json
@@ -66,7 +64,7 @@ def spec_and_settings(**spec: Any) -> tuple[WorldSpec, NodeSettings]:
 
 
 @pytest.mark.parametrize("section", SECTIONS)
-def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
+def test_every_field_of_a_section_reaches_the_nodes(section):
     for path, choices in itertools.groupby(values(fields_of(WorldSpec)[section].check, section), lambda item: item[0]):
         if path.startswith("gateway.access.players"):
             continue  # it needs a field of another section, and reaches the nodes in their access file
@@ -82,7 +80,7 @@ def test_every_field_of_a_section_reaches_the_nodes(section: str) -> None:
         assert reached, f"no value of this test sets {path}"
 
 
-def test_settings_use_the_manifest_notation() -> None:
+def test_settings_use_the_manifest_notation():
     replay = {"interval": "1m30s", "suspend": True}
     sinks = [{"log": {}}, {"webhook": {"url": "http://alerts.example"}}]
     document = {"revocation": {"reconcileInterval": "5s", "delivery": {"sinks": sinks}}, "replay": replay}
@@ -90,18 +88,18 @@ def test_settings_use_the_manifest_notation() -> None:
     assert NodeSettings().to_dict() == {}
 
 
-def test_two_fields_are_read_at_the_top_level_of_stored_settings_and_written_only_in_their_sections() -> None:
+def test_two_fields_are_read_at_the_top_level_of_stored_settings_and_written_only_in_their_sections():
     settings = NodeSettings.from_dict({"republishInterval": "7s", "objectStore": {"bucket": "worlds"}})
     expected = {"network": {"republishInterval": "7s"}, "storage": {"objectStore": {"bucket": "worlds"}}}
     assert settings.to_dict() == expected
 
 
-def test_stored_settings_with_retired_fields_are_read() -> None:
+def test_stored_settings_with_retired_fields_are_read():
     stored = {"revocation": {"autoRevokeMissingKeys": False}, "storage": {"snapshotChunkBytes": 4096}}
     assert NodeSettings.from_dict(stored) == NodeSettings()
 
 
-def test_unknown_fields_are_ignored_at_any_depth() -> None:
+def test_unknown_fields_are_ignored_at_any_depth():
     sinks = [{"log": {}}, {"pager": {"number": 1}}, {"webhook": {"url": "http://alerts.example", "colour": "red"}}]
     later = {"weather": {}, "replay": {"suspend": True, "moon": 1}, "revocation": {"delivery": {"sinks": sinks}}}
     known = {"replay": {"suspend": True}, "revocation": {"delivery": {"sinks": [sinks[0], sinks[2] | {}]}}}
@@ -113,6 +111,6 @@ def test_unknown_fields_are_ignored_at_any_depth() -> None:
     ("roles", "only_stores"),
     [(("storage",), True), (("storage", "observer", "sequencer"), True), (("storage", "executor"), False)],
 )
-def test_ineffective_roles_do_not_change_the_node_mode(roles: tuple[str, ...], only_stores: bool) -> None:
+def test_ineffective_roles_do_not_change_the_node_mode(roles, only_stores):
     config = NodeConfig(world_id="w", node_id="n", roles=roles)
     assert (config.only_stores, config.only_observes) == (only_stores, True)

@@ -3,7 +3,6 @@
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.world_spec import UpdateStrategySpec, WindowSpec
 from agentworld_core.planning.rollout import MAX_CONCURRENT_ROLLOUTS, RolloutNode, RolloutStep, RolloutTurns, next_step
@@ -24,7 +23,7 @@ def node(name: str, what: str = "", **more: Any) -> RolloutNode:
     return RolloutNode(name=name, outdated="old" in what, is_leader="leader" in what, problem=problem, **more)
 
 
-def test_no_rollout_without_an_outdated_validator() -> None:
+def test_no_rollout_without_an_outdated_validator():
     assert step(node("a"), node("b", "away")) is None
 
 
@@ -40,7 +39,7 @@ def test_no_rollout_without_an_outdated_validator() -> None:
         ([node("a", "old away", votes=True), node("b", "old away", votes=True)], "a"),
     ],
 )
-def test_unhealthy_validators_are_replaced_first_and_the_leader_last(nodes: list[RolloutNode], next_one: str) -> None:
+def test_unhealthy_validators_are_replaced_first_and_the_leader_last(nodes, next_one):
     assert step(*nodes) == RolloutStep(replace=next_one)
 
 
@@ -55,13 +54,11 @@ def test_unhealthy_validators_are_replaced_first_and_the_leader_last(nodes: list
         ([node("a", "old", keep_reason="its key is lost"), node("b")], "a its key is lost"),
     ],
 )
-def test_rollout_waits_for_a_validator_that_is_unhealthy_or_must_be_kept(nodes: list[RolloutNode], waits: str) -> None:
+def test_rollout_waits_for_a_validator_that_is_unhealthy_or_must_be_kept(nodes, waits):
     assert step(*nodes) == RolloutStep(wait_reason=waits)
 
 
-def test_missing_connection_between_two_validators_blocks_replacing_only_the_others(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+def test_missing_connection_between_two_validators_blocks_replacing_only_the_others(text_snapshot):
     apart = [node("a", unconnected_peers=("b",)), node("b", "old", unconnected_peers=("a",))]
     assert step(*apart, node("c")) == RolloutStep(replace="b")
     waiting = step(*apart[:1], node("b", unconnected_peers=("a",)), node("c", "old"))
@@ -70,12 +67,12 @@ def test_missing_connection_between_two_validators_blocks_replacing_only_the_oth
     assert waiting.wait_reason == text_snapshot
 
 
-def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy() -> None:
+def test_followers_are_replaced_first_unless_an_outdated_validator_is_unhealthy():
     assert step(node("a", "old"), followers="the gateway") == RolloutStep(wait_reason="the gateway")
     assert step(node("a", "old away"), node("b"), followers="the gateway") == RolloutStep(replace="a")
 
 
-def test_pause_and_on_delete_hold_the_rollout_with_a_reason(text_snapshot: SnapshotAssertion) -> None:
+def test_pause_and_on_delete_hold_the_rollout_with_a_reason(text_snapshot):
     for strategy, cause in (({"pause": True}, "spec.updateStrategy.pause"), ({"type": "OnDelete"}, "OnDelete")):
         held = step(node("a", "old"), node("b", "away"), **strategy)
         assert (held.held, held.replace, cause in held.wait_reason) == (True, "", True)
@@ -93,16 +90,14 @@ def test_pause_and_on_delete_hold_the_rollout_with_a_reason(text_snapshot: Snaps
         ("22:00", "02:00", 2, 20),
     ],
 )
-def test_maintenance_window_opens_daily_and_can_span_midnight(
-    start: str, end: str, hour: int, opens_in: int | None
-) -> None:
+def test_maintenance_window_opens_daily_and_can_span_midnight(start, end, hour, opens_in):
     now_ms = 20_000 * DAY + hour * HOUR
     found = step(node("a", "old"), now_ms=now_ms, window=WindowSpec(start=start, end=end))
     assert found.held == (opens_in is not None)
     assert found.until_ms == (None if opens_in is None else now_ms + opens_in * HOUR)
 
 
-def test_concurrent_rollouts_are_limited_and_turns_end_or_expire() -> None:
+def test_concurrent_rollouts_are_limited_and_turns_end_or_expire():
     turns = RolloutTurns()
     assert [turns.take(f"w{number}", now_ms=0) for number in range(MAX_CONCURRENT_ROLLOUTS + 1)] == [
         True

@@ -1,9 +1,6 @@
 """Tests for planning a world's topology: its nodes, keys, fault tolerance and node configuration."""
 
-from typing import Any
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.manifests.fields import as_manifest
 from agentworld_core.manifests.pod_template import ValidatorTemplate
@@ -22,7 +19,7 @@ from tests.unit.core.manifests.samples import key, validator, world
 IMPLIED = {"labels": {IMPLIED_LABEL: "true"}}
 
 
-def test_replicas_imply_validators_a_key_for_each_and_a_governance_key() -> None:
+def test_replicas_imply_validators_a_key_for_each_and_a_governance_key():
     plan = plan_world(world(validators={"replicas": 4}), [], [])
     assert [item.name for item in plan.implied if isinstance(item, Validator)] == [f"aurora-{n}" for n in range(4)]
     implied_keys = [(item.name, item.spec.purpose) for item in plan.implied if isinstance(item, MembershipKey)]
@@ -34,7 +31,7 @@ def test_replicas_imply_validators_a_key_for_each_and_a_governance_key() -> None
     assert (plan.problems, plan.warnings) == ((), ())
 
 
-def test_observers_are_planned_as_non_members() -> None:
+def test_observers_are_planned_as_non_members():
     plan = plan_world(world(observers={"replicas": 2}), [], [])
     assert [(node.name, node.roles) for node in plan.followers("observer")] == [
         ("aurora-observer-0", ("observer",)),
@@ -43,24 +40,24 @@ def test_observers_are_planned_as_non_members() -> None:
     assert [node.name for node in plan.members] == ["aurora-0"]
 
 
-def test_observers_skip_names_used_by_validators() -> None:
+def test_observers_skip_names_used_by_validators():
     plan = plan_world(world(observers={"replicas": 2}), [validator("aurora-observer-0")], [])
     assert [node.name for node in plan.followers("observer")] == ["aurora-observer-1", "aurora-observer-2"]
     assert plan.problems == ()
 
 
-def test_replicas_are_sorted_numerically() -> None:
+def test_replicas_are_sorted_numerically():
     plan = plan_world(world(validators={"replicas": 12}), [], [])
     assert [node.name for node in plan.members] == [f"aurora-{n}" for n in range(12)]
 
 
-def test_validator_template_is_applied_to_replicas() -> None:
+def test_validator_template_is_applied_to_replicas():
     replicas = {"replicas": 1, "template": {"storage": {"size": "7Gi"}, "nodeSelector": {"disk": "fast"}}}
     spec = plan_world(world(validators=replicas), [], []).validators[0].spec
     assert as_manifest(spec, ValidatorTemplate) == {"storage": {"size": "7Gi"}, "nodeSelector": {"disk": "fast"}}
 
 
-def test_template_change_updates_existing_replicas_and_preserves_suspend() -> None:
+def test_template_change_updates_existing_replicas_and_preserves_suspend():
     existing = validator("aurora-0", IMPLIED, storage={"size": "1Gi"}, suspend=True)
     plan = plan_world(world(validators={"replicas": 1, "template": {"storage": {"size": "2Gi"}}}), [existing], [])
     assert plan.validators[0].spec.storage.size == "2Gi"
@@ -68,7 +65,7 @@ def test_template_change_updates_existing_replicas_and_preserves_suspend() -> No
     assert build_node_settings(plan).suspended == ("aurora-0",)
 
 
-def test_weight_and_roles_set_on_a_replica_are_preserved() -> None:
+def test_weight_and_roles_set_on_a_replica_are_preserved():
     existing = validator("aurora-1", IMPLIED, weight=3, roles=["validator"])
     plan = plan_world(world(validators={"replicas": 2}), [existing], [])
     assert [(node.weight, node.roles) for node in plan.members] == [
@@ -77,7 +74,7 @@ def test_weight_and_roles_set_on_a_replica_are_preserved() -> None:
     ]
 
 
-def test_user_created_validators_are_members_and_stay_unchanged() -> None:
+def test_user_created_validators_are_members_and_stay_unchanged():
     mine = validator("hand", weight=3, validatorId="handmade")
     plan = plan_world(world(validators={"replicas": 0}), [mine, validator("other", world="elsewhere")], [])
     assert [(node.name, node.node_id, node.weight) for node in plan.members] == [("hand", "handmade", 3)]
@@ -92,14 +89,14 @@ def test_user_created_validators_are_members_and_stay_unchanged() -> None:
         (["validator", "executor"], ("validator", "sequencer")),
     ],
 )
-def test_an_executor_has_no_vote_unless_it_is_a_validator(given: list[str], planned: tuple[str, ...]) -> None:
+def test_an_executor_has_no_vote_unless_it_is_a_validator(given, planned):
     plan = plan_world(world(validators={"replicas": 1}), [validator("own", roles=given)], [])
     (own,) = [node for node in plan.nodes if node.name == "own"]
     assert own.roles == planned
     assert (own in plan.members) is ("validator" in given)
 
 
-def test_scaling_down_makes_the_last_replicas_leave() -> None:
+def test_scaling_down_makes_the_last_replicas_leave():
     existing = [validator(f"aurora-{n}", IMPLIED) for n in range(5)]
     plan = plan_world(world(validators={"replicas": 4}), existing, [])
     assert [node.name for node in plan.nodes if node.leaving] == ["aurora-4"]
@@ -110,12 +107,12 @@ def test_scaling_down_makes_the_last_replicas_leave() -> None:
 @pytest.mark.parametrize(
     "leaver", [validator("v", drain=True), validator("v", {"deletionTimestamp": "2026-01-01T00:00:00Z"})]
 )
-def test_a_drained_or_deleted_validator_leaves(leaver: Validator) -> None:
+def test_a_drained_or_deleted_validator_leaves(leaver):
     plan = plan_world(world(validators={"replicas": 1}), [leaver], [])
     assert [node.name for node in plan.members] == ["aurora-0"]
 
 
-def test_explicit_validator_key_replaces_the_implied_one() -> None:
+def test_explicit_validator_key_replaces_the_implied_one():
     plan = plan_world(world(), [], [key("mine", validator="aurora-0"), key("aurora-0", IMPLIED, validator="aurora-0")])
     assert plan.members[0].key == "mine"
     assert [item.name for item in plan.implied] == ["aurora-0", "aurora-governance"]
@@ -139,15 +136,13 @@ def test_explicit_validator_key_replaces_the_implied_one() -> None:
         ("metadata.name", {}, [], [key("aurora-0", validator="elsewhere")]),
     ],
 )
-def test_invalid_topology_is_reported_as_a_problem_with_a_remedy(
-    problem: str, spec: dict[str, object], validators: list[Validator], keys: list[MembershipKey]
-) -> None:
+def test_invalid_topology_is_reported_as_a_problem_with_a_remedy(problem, spec, validators, keys):
     plan = plan_world(world(**spec), validators, keys)
     assert [item.field for item in plan.problems] == [problem]
     assert plan.problems[0].remedy
 
 
-def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings(text_snapshot: SnapshotAssertion) -> None:
+def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings(text_snapshot):
     plan = plan_world(world(), [], [key("k", validator="nobody")])
     assert plan.problems == ()
     assert list(plan.warnings) == text_snapshot
@@ -168,13 +163,11 @@ def test_zero_fault_tolerance_and_a_key_without_a_validator_are_warnings(text_sn
         ([2**40] * 4, "Byzantine", 1),
     ],
 )
-def test_tolerated_faults_follow_from_the_weights_and_the_fault_model(
-    weights: list[int], model: str, tolerates: int
-) -> None:
+def test_tolerated_faults_follow_from_the_weights_and_the_fault_model(weights, model, tolerates):
     assert tolerated_faults(weights, model) == tolerates
 
 
-def test_world_spec_is_mapped_to_parameters_and_node_config() -> None:
+def test_world_spec_is_mapped_to_parameters_and_node_config():
     plan = plan_world(
         world(
             consensus={"blockInterval": "250ms", "maxActions": 9},
@@ -202,7 +195,7 @@ def test_world_spec_is_mapped_to_parameters_and_node_config() -> None:
 
 
 @pytest.mark.parametrize(("said", "limit"), [({}, 5_000), ({"maxPerSource": 0}, 0), ({"maxPerSource": 7}, 7)])
-def test_per_source_limit_defaults_to_half_of_the_mempool(said: dict[str, int], limit: int) -> None:
+def test_per_source_limit_defaults_to_half_of_the_mempool(said, limit):
     plan = plan_world(world(mempool=said), [], [])
     assert build_node_config(plan, plan.members[0]).mempool_max_per_source == limit
 
@@ -216,7 +209,7 @@ def test_per_source_limit_defaults_to_half_of_the_mempool(said: dict[str, int], 
         ({"rateLimit": {"requestsPerSecond": 7, "burst": 20}}, RateLimit(per_second=7, burst=20)),
     ],
 )
-def test_rate_limit_applies_to_validators_and_gateways(gateway: dict[str, Any], limit: RateLimit | None) -> None:
+def test_rate_limit_applies_to_validators_and_gateways(gateway, limit):
     plan = plan_world(world(gateway={"replicas": 2, **gateway}), [], [])
     assert [build_node_config(plan, node).rate_limit for node in plan.nodes] == [limit] * len(plan.nodes)
     assert {node.kind for node in plan.nodes} == {"validator", "gateway"}

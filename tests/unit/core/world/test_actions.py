@@ -1,7 +1,5 @@
 """Action envelopes, admission checks, and the parsing of payloads."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 from contextlib import nullcontext

@@ -1,7 +1,5 @@
 """The kernel without modules: built-in actions, nonces, receipts, and the replay of events."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

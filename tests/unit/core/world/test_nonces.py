@@ -1,7 +1,5 @@
 """The sliding window of used nonces, which protects against replayed actions."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

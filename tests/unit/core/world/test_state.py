@@ -1,7 +1,5 @@
 """The encoding and the keys of state records, and the draft that collects changes."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -11,8 +11,6 @@ Every text in the files that can take these paths is frozen, unless it is listed
 records the frozen texts. It is edited by hand and only grows: there is deliberately no way to regenerate it.
 """
 
-from __future__ import annotations
-
 import ast
 import json
 import re
@@ -177,7 +175,7 @@ def _template_of(text: ast.expr) -> str:
 
 
 @pytest.mark.slow
-def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
+def test_error_texts_that_are_hashed_into_blocks_are_unchanged():
     recorded, current = set(json.loads(RECORDED.read_text(encoding="utf-8"))), _frozen_texts(_read_sources(NODE))
     current |= _texts_of_library_in_c()
     assert not recorded - current, (
@@ -211,13 +209,13 @@ def test_error_texts_that_are_hashed_into_blocks_are_unchanged() -> None:
         ("agentworld/values.py", "a float cannot be kept"),
     ],
 )
-def test_reworded_text_is_detected(path: str, phrase: str) -> None:
+def test_reworded_text_is_detected(path, phrase):
     source = (NODE / path).read_text(encoding="utf-8")
     reworded = source.replace(phrase, f"{phrase}x")
     assert _frozen_texts({path: reworded}) != _frozen_texts({path: source})
 
 
-def test_kernel_imports_nothing_new_that_could_raise_a_hashed_error() -> None:
+def test_kernel_imports_nothing_new_that_could_raise_a_hashed_error():
     """The kernel copies the message of any InvalidField or TooLarge from its checks into a block.
 
     Such a message could also come from a function outside WORLD, such as ``check_id``. The functions listed here raise

@@ -1,7 +1,5 @@
 """The state tree: it behaves like a sorted dict, and its root depends only on its content."""
 
-from __future__ import annotations
-
 import copy
 import pickle
 import random

@@ -1,7 +1,5 @@
 """Merkle proofs of the presence or absence of a key in the state tree."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,15 +1,11 @@
 """Alert delivery is at least once and independent per sink, and survives receiver, disk and clock failures."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
-from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.alerts.rules import EVENT_ALERT_LIFETIME_MS, WARN, Finding
 from agentworld_core.manifests.delivery_spec import (
@@ -25,7 +21,6 @@ from agentworld_node.alerts import delivery as module
 from agentworld_node.alerts.delivery import AlertDelivery
 from agentworld_node.alerts.queue import AlertQueue, Letter
 from agentworld_node.storage.errors import StorageFull
-from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import settings_of
 from tests.unit.node.rig import background_tasks
 from tests.waiting import eventually
@@ -85,7 +80,7 @@ def settled(delivery: AlertDelivery, accepted: int) -> Callable[[], bool]:
     return lambda: delivery.counters.accepted == accepted and not delivery.counters.waiting
 
 
-async def test_each_finding_is_sent_once_to_each_sink(receiver: Receiver, caplog: pytest.LogCaptureFixture) -> None:
+async def test_each_finding_is_sent_once_to_each_sink(receiver, caplog):
     faults = Faults(receiver.url, log=True)
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
         faults.codes = ["one", "two"]
@@ -95,9 +90,7 @@ async def test_each_finding_is_sent_once_to_each_sink(receiver: Receiver, caplog
     assert {(last.node_id, last.code) for last in delivery.state().last} == {("v0", "one"), ("v0", "two")}
 
 
-async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(
-    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(receiver, tmp_path, text_snapshot):
     faults = Faults("http://127.0.0.1:1/hook", log=True)
     faults.say("http://127.0.0.1:1/hook", log=True, max_attempts=100)
     async with delivering(faults, AlertQueue.open(tmp_path / "q")) as delivery:
@@ -114,9 +107,7 @@ async def test_unreachable_sink_blocks_no_other_sink_and_gets_its_alerts_later(
     assert sorted(receiver.taken()) == ["one", "three", "two"]
 
 
-async def test_open_alert_is_resent_to_alertmanager_until_it_is_resolved(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_open_alert_is_resent_to_alertmanager_until_it_is_resolved(receiver, monkeypatch):
     monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
     faults = Faults(log=True)
     alertmanager = SinkSpec(alertmanager=WebSink(url=receiver.url))
@@ -132,9 +123,7 @@ async def test_open_alert_is_resent_to_alertmanager_until_it_is_resolved(
         assert any(b"endsAt" in body for _, _, body in receiver.requests)
 
 
-async def test_event_alert_is_resent_to_alertmanager_until_its_lifetime_ends(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_event_alert_is_resent_to_alertmanager_until_its_lifetime_ends(receiver, monkeypatch):
     monkeypatch.setattr(module, "REFRESH_INTERVAL_SECONDS", 0.01)
     clock = {"ms": 1_800_000_000_000}
     monkeypatch.setattr(module, "unix_ms", lambda: clock["ms"])
@@ -153,7 +142,7 @@ async def test_event_alert_is_resent_to_alertmanager_until_its_lifetime_ends(
         assert not any(b"double_vote" in body for _, _, body in receiver.requests[count + 3 :])
 
 
-async def test_rejected_alert_becomes_a_dead_letter_without_blocking_others(receiver: Receiver) -> None:
+async def test_rejected_alert_becomes_a_dead_letter_without_blocking_others(receiver):
     faults = Faults(receiver.url)
     receiver.refused = ("bad",)
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
@@ -165,7 +154,7 @@ async def test_rejected_alert_becomes_a_dead_letter_without_blocking_others(rece
     assert receiver.taken().count("good") == 1
 
 
-async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver: Receiver) -> None:
+async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver):
     faults = Faults(receiver.url, log=True)
     receiver.answer = {"status": 429, "headers": {"Retry-After": "3600"}}
     async with delivering(faults, AlertQueue.in_memory()) as delivery:
@@ -175,12 +164,7 @@ async def test_retry_after_header_delays_all_alerts_for_that_sink(receiver: Rece
     assert len(receiver.requests) == 1
 
 
-async def test_alert_is_sent_even_if_it_cannot_be_stored(
-    receiver: Receiver,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_alert_is_sent_even_if_it_cannot_be_stored(receiver, monkeypatch, caplog, text_snapshot):
     def full(*_: object, **__: object) -> None:
         raise StorageFull("no room")
 
@@ -198,9 +182,7 @@ async def test_alert_is_sent_even_if_it_cannot_be_stored(
     assert caplog.text.count("no room") == 1
 
 
-async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(receiver, monkeypatch, caplog):
     tries = []
 
     def full(letter: Letter) -> None:
@@ -219,7 +201,7 @@ async def test_alert_is_not_resent_while_its_delivery_cannot_be_recorded(
     assert receiver.taken() == ["one"]
 
 
-async def test_clock_set_back_does_not_delay_retries(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_clock_set_back_does_not_delay_retries(receiver, monkeypatch):
     clock = {"ms": 10_000_000_000}
     monkeypatch.setattr(module, "unix_ms", lambda: clock["ms"])
     faults = Faults(receiver.url)
@@ -235,9 +217,7 @@ async def test_clock_set_back_does_not_delay_retries(receiver: Receiver, monkeyp
     assert delivery.counters.delivered == 1
 
 
-async def test_pending_alerts_reach_their_sink_after_another_sink_is_removed(
-    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_pending_alerts_reach_their_sink_after_another_sink_is_removed(receiver, tmp_path, text_snapshot):
     faults, pager = Faults(), f"{receiver.url}/pager"
     faults.say("http://127.0.0.1:1/chat", pager, max_attempts=100)
     receiver.answer = {"status": 503}

@@ -1,8 +1,5 @@
 """Alert findings of running nodes: one node reports world-level faults, and resolves its alerts when they end."""
 
-from __future__ import annotations
-
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
@@ -37,7 +34,7 @@ async def start(world: MemoryWorld, *names: str, **others: object) -> None:
     await world.start(*names)
 
 
-async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_path: Path) -> None:
+async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         await start(world, "v0", "v1")
         first, second = world.nodes["v0"], world.nodes["v1"]
@@ -52,7 +49,7 @@ async def test_diverged_revocations_are_reported_by_one_node_and_resolved(tmp_pa
         assert counters(second).accepted == 0
 
 
-async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_path: Path) -> None:
+async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world)
         nodes = {name: running.node.revocation_comparer for name, running in world.nodes.items()}
@@ -63,7 +60,7 @@ async def test_next_node_reports_world_alerts_when_the_reporting_node_stops(tmp_
         await eventually(lambda: counters(world.nodes["v1"]).delivered, what="an alert about the silence of v0")
 
 
-async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_resolved(tmp_path: Path) -> None:
+async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_resolved(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, reconcileLease=str(tmp_path / "reconcile.json"))
 
@@ -88,7 +85,7 @@ async def test_previous_reporting_node_keeps_comparing_until_its_alerts_are_reso
         assert not delivery.open
 
 
-async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path: Path) -> None:
+async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         await start(world, suspended=["v1"])
         running = world.nodes["v0"].node
@@ -102,9 +99,7 @@ async def test_suspended_validator_is_not_reported_as_unresponsive(tmp_path: Pat
         assert alerts.delivery.find(alerts.settings.content.revocation) == []
 
 
-async def test_faults_of_the_disk_the_backup_the_state_and_the_rules_are_reported(
-    node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_faults_of_the_disk_the_backup_the_state_and_the_rules_are_reported(node, monkeypatch):
     delivery = node.node.alerts.delivery
     await eventually(node.node.revocation_comparer.raises_world_alerts)
 
@@ -122,9 +117,7 @@ async def test_faults_of_the_disk_the_backup_the_state_and_the_rules_are_reporte
         assert [item.code for item in find_with(type(node.node.ledger), "fuel_uses", uses)] == codes
 
 
-async def test_action_counts_as_waiting_while_the_node_may_not_vote(
-    node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_action_counts_as_waiting_while_the_node_may_not_vote(node, monkeypatch):
     monkeypatch.setattr(node.node.revocation_comparer, "_update_synced", lambda: None)
     node.node.revocations_synced.clear()
     assert node.node.progress.verdict().state == IDLE
@@ -134,9 +127,7 @@ async def test_action_counts_as_waiting_while_the_node_may_not_vote(
     await eventually(lambda: node.node.progress.snapshot().waited_ms)
 
 
-async def test_double_vote_alert_stays_open_when_the_node_stops_reporting_world_alerts(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_double_vote_alert_stays_open_when_the_node_stops_reporting_world_alerts(tmp_path, monkeypatch):
     material = Material(tmp_path, validators=("v0", "v1"))
     async with memory_world(material, start=False) as world:
         await world.start("v0")
@@ -205,7 +196,7 @@ def parts(monkeypatch: pytest.MonkeyPatch) -> Parts:
     return made
 
 
-def test_alerts_name_the_affected_world_or_node(parts: Parts) -> None:
+def test_alerts_name_the_affected_world_or_node(parts):
     parts.stalled = True
     parts.compare(v1="silent", v2="diverged")
     assert set(parts.pass_time(1)) == {
@@ -215,7 +206,7 @@ def test_alerts_name_the_affected_world_or_node(parts: Parts) -> None:
     }
 
 
-def test_alerts_are_not_resolved_when_another_node_takes_over_reporting(parts: Parts) -> None:
+def test_alerts_are_not_resolved_when_another_node_takes_over_reporting(parts):
     parts.stalled = True
     parts.compare(v1="silent")
     assert len(parts.pass_time(1)) == 2
@@ -229,7 +220,7 @@ def test_alerts_are_not_resolved_when_another_node_takes_over_reporting(parts: P
     assert not parts.comparer.has_open_alert
 
 
-def test_alerts_are_not_resolved_while_the_node_cannot_evaluate_them(parts: Parts) -> None:
+def test_alerts_are_not_resolved_while_the_node_cannot_evaluate_them(parts):
     parts.stalled = True
     parts.compare(v1="silent")
     parts.pass_time(1)
@@ -238,7 +229,7 @@ def test_alerts_are_not_resolved_while_the_node_cannot_evaluate_them(parts: Part
     assert ends == [], "without a quorum nobody compares, and with a full disk this node may be behind"
 
 
-def test_shortened_interval_does_not_make_the_comparison_overdue_immediately(parts: Parts) -> None:
+def test_shortened_interval_does_not_make_the_comparison_overdue_immediately(parts):
     parts.compare(v1="in_sync")
     assert parts.pass_time(50) == []
     parts.spec = RevocationSpec(reconcile_interval_ms=4_000)

@@ -1,7 +1,5 @@
 """The alert service during outages of its sinks, with default settings and in virtual time."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
@@ -120,9 +118,7 @@ def node(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Ite
 
 
 @pytest.mark.parametrize("behavior", ["refuses", "hangs", "rejects", "throttles", "bans"])
-def test_alerts_stay_dead_letters_throughout_an_outage_and_are_delivered_on_request(
-    node: Validator, behavior: str
-) -> None:
+def test_alerts_stay_dead_letters_throughout_an_outage_and_are_delivered_on_request(node, behavior):
     node.behaviors["webhook"] = behavior
     assert node.run(135)[-1] == 3
     numbers = [letter.number for letter in node.queue.dead_letters()]
@@ -144,7 +140,7 @@ def test_alerts_stay_dead_letters_throughout_an_outage_and_are_delivered_on_requ
     ]
 
 
-def test_alerts_become_dead_letters_although_the_node_keeps_restarting(node: Validator) -> None:
+def test_alerts_become_dead_letters_although_the_node_keeps_restarting(node):
     node.codes = [f"code_{number}" for number in range(20)]
     for _ in range(5):
         node.run(2)
@@ -152,7 +148,7 @@ def test_alerts_become_dead_letters_although_the_node_keeps_restarting(node: Val
     assert node.run(1) == [20]
 
 
-def test_manual_replay_waits_neither_for_a_hanging_request_nor_for_another_sink(node: Validator) -> None:
+def test_manual_replay_waits_neither_for_a_hanging_request_nor_for_another_sink(node):
     node.suspend()
     node.codes = [f"code_{number}" for number in range(30)]
     node.behaviors = {"webhook": "hangs", "webhook-2": "hangs"}
@@ -164,7 +160,7 @@ def test_manual_replay_waits_neither_for_a_hanging_request_nor_for_another_sink(
     assert node.run(5)[-1] == len(node.received) == 30
 
 
-def test_manual_replay_also_sends_the_alerts_that_wait_for_a_paused_sink(node: Validator) -> None:
+def test_manual_replay_also_sends_the_alerts_that_wait_for_a_paused_sink(node):
     node.behaviors["webhook"] = "throttles"
     node.run(3)
     node.behaviors["webhook"] = "accepts"
@@ -174,7 +170,7 @@ def test_manual_replay_also_sends_the_alerts_that_wait_for_a_paused_sink(node: V
 
 
 @pytest.mark.parametrize("remedy", ["replay by number", "new URL"])
-def test_only_a_user_ends_the_delay_that_a_sink_has_asked_for(node: Validator, remedy: str) -> None:
+def test_only_a_user_ends_the_delay_that_a_sink_has_asked_for(node, remedy):
     node.behaviors["webhook"] = "bans"
     node.run(130)
     assert (node.requests, node.service.counters.replayed) == (1, 0)
@@ -186,7 +182,7 @@ def test_only_a_user_ends_the_delay_that_a_sink_has_asked_for(node: Validator, r
     assert node.run(3)[-1] == 0
 
 
-def test_alert_that_crashes_the_receiver_does_not_hold_back_the_others(node: Validator) -> None:
+def test_alert_that_crashes_the_receiver_does_not_hold_back_the_others(node):
     node.codes.insert(0, "poison")
     node.run(90)
     node.behaviors["webhook"] = "accepts"
@@ -194,7 +190,7 @@ def test_alert_that_crashes_the_receiver_does_not_hold_back_the_others(node: Val
     assert node.run(2)[-1] == 1
 
 
-def test_dead_letters_stop_backing_off_when_their_sink_accepts_another_alert(node: Validator) -> None:
+def test_dead_letters_stop_backing_off_when_their_sink_accepts_another_alert(node):
     node.run(90)
     node.codes = []
     node.run(65)
@@ -207,7 +203,7 @@ def test_dead_letters_stop_backing_off_when_their_sink_accepts_another_alert(nod
     assert node.run(65)[-1] == 0
 
 
-def test_alertmanager_gets_a_replayed_alert_as_current_if_its_problem_persists(node: Validator) -> None:
+def test_alertmanager_gets_a_replayed_alert_as_current_if_its_problem_persists(node):
     node.behaviors = {"alertmanager": "refuses"}
     node.run(90)
     node.behaviors["alertmanager"], repaired_ms = "accepts", node.now_ms()
@@ -216,7 +212,7 @@ def test_alertmanager_gets_a_replayed_alert_as_current_if_its_problem_persists(n
     assert min(alert.raised_ms for alert in node.received) >= repaired_ms
 
 
-def test_adaptive_policy_reverts_when_replays_fail(node: Validator) -> None:
+def test_adaptive_policy_reverts_when_replays_fail(node):
     node.settings.content = dataclasses.replace(node.settings.content, replay=RedeliverySpec(adaptive=True))
     node.codes = [f"code_{number}" for number in range(70)]
     node.run(145)

@@ -1,13 +1,10 @@
 """The alert service redelivers dead letters on its own schedule or on a signed command, and rejects stale terms."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Awaitable, Callable
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import NodeStatus
 from agentworld_core.alerts.commands import DROP, REPLAY, TEST, AlertsCommand
@@ -18,7 +15,7 @@ from agentworld_node.alerts import delivery
 from agentworld_node.alerts.service import AlertService
 from tests.unit.node.alerts.conftest import Receiver
 from tests.unit.node.material import now_ms, signer
-from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.unit.node.running import MemoryWorld
 from tests.waiting import eventually
 
 DAY = 86_400_000
@@ -83,7 +80,7 @@ async def add_dead_letters(found: AlertService, count: int) -> None:
     )
 
 
-async def test_node_without_a_coordinator_redelivers_on_its_own_schedule(start: Start, receiver: Receiver) -> None:
+async def test_node_without_a_coordinator_redelivers_on_its_own_schedule(start, receiver):
     found = await start(interval="24h", maxPerRun=2)
     await add_dead_letters(found, 3)
     await eventually(lambda: found.delivery.counters.delivered == 2)
@@ -93,9 +90,7 @@ async def test_node_without_a_coordinator_redelivers_on_its_own_schedule(start: 
     assert receiver.taken() == ["code_0", "code_1"]
 
 
-async def test_coordinator_command_respects_suspension_term_and_last_run(
-    start: Start, alone: MemoryWorld, receiver: Receiver, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_coordinator_command_respects_suspension_term_and_last_run(start, alone, receiver, text_snapshot):
     found = await start(suspend=True)
     await add_dead_letters(found, 5)
     async with alone.nodes["v0"].client(patience=0) as client:
@@ -126,9 +121,7 @@ async def test_coordinator_command_respects_suspension_term_and_last_run(
         pytest.param({"action": 9}, "action", id="action"),
     ],
 )
-async def test_invalid_command_is_refused(
-    node: RunningNode, changes: dict[str, Any], field: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_invalid_command_is_refused(node, changes, field, text_snapshot):
     async with node.client(patience=0) as client:
         with pytest.raises(AgentWorldError) as caught:
             await client.command_alerts(signed_command(**changes))
@@ -137,9 +130,7 @@ async def test_invalid_command_is_refused(
 
 
 @pytest.mark.quick
-async def test_manual_commands_redeliver_drop_and_test_sinks(
-    start: Start, alone: MemoryWorld, receiver: Receiver
-) -> None:
+async def test_manual_commands_redeliver_drop_and_test_sinks(start, alone, receiver):
     found = await start(suspend=True)
     await add_dead_letters(found, 4)
     async with alone.nodes["v0"].client() as client:
@@ -160,9 +151,7 @@ async def test_manual_commands_redeliver_drop_and_test_sinks(
         assert said.accepted == said.delivered + said.pending + said.dead + said.dropped == 4
 
 
-async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(
-    start: Start, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(start, text_snapshot):
     found = await start(adaptive=True, interval="24h", maxPerRun=2)
     await add_dead_letters(found, 40)
     await eventually(lambda: found.delivery.counters.replayed)
@@ -171,9 +160,7 @@ async def test_adaptive_redelivery_enlarges_runs_for_a_large_backlog(
     assert state.decision == text_snapshot
 
 
-async def test_gateway_refers_alert_requests_to_a_validator(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_gateway_refers_alert_requests_to_a_validator(alone, text_snapshot):
     (gateway,) = await alone.start("g0")
     async with gateway.client(patience=0) as client:
         with pytest.raises(AgentWorldError) as caught:

@@ -1,14 +1,11 @@
 """Alerts in a shared world, which has no leader: each party is alerted about the quorum and its own nodes."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import app
@@ -40,9 +37,7 @@ def open_alerts(world: MemoryWorld, name: str) -> dict[tuple[str, str], Alert]:
     return {subject: item.alert for subject, item in world.nodes[name].node.alerts.delivery.open.items()}
 
 
-async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_validators(world, text_snapshot):
     quorum = (WORLD, "quorum_at_risk")
     await world.nodes.pop("b-1").stop()
     await asyncio.sleep(AT_RISK_SECONDS - 10)
@@ -62,7 +57,7 @@ async def test_each_party_is_alerted_about_the_quorum_and_only_its_own_absent_va
     await eventually(lambda: quorum not in open_alerts(world, "a-0"))
 
 
-async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_the_others(world: MemoryWorld) -> None:
+async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_the_others(world):
     await asyncio.sleep(2)
     for running in world.nodes.values():
         running.node.ledger.evidence.add(proof("c-0", directory=world.material.genesis.directory))
@@ -74,9 +69,7 @@ async def test_double_vote_is_reported_once_per_party_with_a_removal_hint_for_th
 
 
 @pytest.mark.quick
-async def test_commands_report_that_a_shared_world_has_no_leader(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_commands_report_that_a_shared_world_has_no_leader(world, text_snapshot):
     async def run(*words: str) -> Result:
         return await asyncio.to_thread(CliRunner().invoke, app, [*words, "--gateway", world.nodes["a-0"].url])
 

@@ -1,7 +1,5 @@
 """Alert sinks: request formats, secrets, proxies, and the handling of error responses."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import hmac
@@ -14,7 +12,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.alerts.rules import Alert
 from agentworld_core.manifests.delivery_spec import DeliverySpec, LocalSink, SecretEntry, SinkSpec, WebSink
@@ -22,7 +19,6 @@ from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_node.alerts import sinks as module
 from agentworld_node.alerts.sinks import SIGNATURE_HEADER, SinkFailed, create_sinks
 from agentworld_node.util import proxies
-from tests.unit.node.alerts.conftest import Receiver
 
 ALERT = Alert(
     world_id="aurora",
@@ -55,7 +51,7 @@ async def refusal(url: str, kind: str = "webhook", **options: Any) -> SinkFailed
     return caught.value
 
 
-def test_sinks_are_named_by_kind_and_number() -> None:
+def test_sinks_are_named_by_kind_and_number():
     hook = SinkSpec(webhook=WebSink(url="http://127.0.0.1:1"))
     local = (SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink()))
     names = list(create_sinks(DeliverySpec(sinks=(hook, *local, hook)), secrets=Path(), lease=LeaseConfig()))
@@ -71,7 +67,7 @@ def test_sinks_are_named_by_kind_and_number() -> None:
         pytest.param(LeaseConfig(), None, id="local"),
     ],
 )
-async def test_web_sinks_name_the_namespace(receiver: Receiver, lease: LeaseConfig, namespace: str | None) -> None:
+async def test_web_sinks_name_the_namespace(receiver, lease, namespace):
     target = WebSink(url=receiver.url)
     spec = DeliverySpec(sinks=(SinkSpec(webhook=target), SinkSpec(alertmanager=target)), timeout_ms=120_000)
     for sink in create_sinks(spec, secrets=Path("none"), lease=lease).values():
@@ -80,7 +76,7 @@ async def test_web_sinks_name_the_namespace(receiver: Receiver, lease: LeaseConf
     assert payload.get("namespace") == document["labels"].get("namespace") == namespace
 
 
-async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog: pytest.LogCaptureFixture) -> None:
+async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog):
     caplog.set_level(logging.INFO)
     spec = DeliverySpec(sinks=(SinkSpec(log=LocalSink()), SinkSpec(event=LocalSink())))
     for sink in create_sinks(spec, secrets=Path(), lease=LeaseConfig()).values():
@@ -90,7 +86,7 @@ async def test_log_sink_and_event_sink_without_kubernetes_write_log_lines(caplog
     assert any("disk_full" in message and "v0" in message for message in caplog.messages)
 
 
-async def test_event_sink_posts_kubernetes_events_in_a_leaseless_world(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_event_sink_posts_kubernetes_events_in_a_leaseless_world(monkeypatch):
     posted = []
 
     async def post(lease: LeaseConfig, alert: Alert) -> None:
@@ -104,7 +100,7 @@ async def test_event_sink_posts_kubernetes_events_in_a_leaseless_world(monkeypat
     assert posted == [("aurora-sequencer", ALERT)]
 
 
-async def test_webhook_request_has_a_timestamped_hmac_signature(receiver: Receiver, tmp_path: Path) -> None:
+async def test_webhook_request_has_a_timestamped_hmac_signature(receiver, tmp_path):
     (tmp_path / "pager_token").write_text("first\n")
     await send("webhook", receiver.url + "/hook", secrets=tmp_path, secret_ref=REF)
     ((path, headers, body),) = receiver.requests
@@ -116,9 +112,7 @@ async def test_webhook_request_has_a_timestamped_hmac_signature(receiver: Receiv
     assert "first" not in str(headers)
 
 
-async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
-    receiver: Receiver, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(receiver, tmp_path, text_snapshot):
     for secret in ("first", "second"):
         (tmp_path / "pager_token").write_text(secret)
         await send("alertmanager", receiver.url, secrets=tmp_path, secret_ref=REF)
@@ -130,7 +124,7 @@ async def test_changed_secret_is_used_immediately_and_a_missing_one_is_reported(
     assert error.sink_unavailable
 
 
-async def test_alertmanager_receives_firing_and_resolved_alerts(receiver: Receiver) -> None:
+async def test_alertmanager_receives_firing_and_resolved_alerts(receiver):
     await send("alertmanager", receiver.url + "/")
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, until_ms=1_050_000))
     await send("alertmanager", receiver.url, alert=dataclasses.replace(ALERT, resolved=True, raised_ms=5))
@@ -155,9 +149,7 @@ async def test_alertmanager_receives_firing_and_resolved_alerts(receiver: Receiv
         pytest.param({"text": " <!DOCTYPE html><html>Log in", "content_type": "text/html"}, True, id="html"),
     ],
 )
-async def test_error_response_is_attributed_to_the_alert_or_to_the_sink(
-    receiver: Receiver, answer: dict[str, Any], closed: bool, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_error_response_is_attributed_to_the_alert_or_to_the_sink(receiver, answer, closed, text_snapshot):
     receiver.answer = answer
     error = await refusal(receiver.url + "/a-secret-path")
     assert error.sink_unavailable == closed
@@ -179,17 +171,13 @@ async def test_error_response_is_attributed_to_the_alert_or_to_the_sink(
         ({}, 0),
     ],
 )
-async def test_retry_after_header_is_parsed_and_capped(
-    receiver: Receiver, headers: dict[str, str], wait_ms: int
-) -> None:
+async def test_retry_after_header_is_parsed_and_capped(receiver, headers, wait_ms):
     receiver.answer = {"status": 429, "headers": headers}
     error = await refusal(receiver.url)
     assert (error.sink_unavailable, error.retry_after_ms) == (True, wait_ms)
 
 
-async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(
-    text_snapshot: SnapshotAssertion,
-) -> None:
+async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(text_snapshot):
     async def hang(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         await reader.read()
         writer.close()
@@ -209,9 +197,7 @@ async def test_timeout_closed_and_refused_connections_mark_the_sink_unavailable(
         assert (await refusal(f"http://127.0.0.1:{unused.getsockname()[1]}/")).message == text_snapshot
 
 
-async def test_dns_failure_marks_the_sink_unavailable(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_dns_failure_marks_the_sink_unavailable(monkeypatch, text_snapshot):
     async def unknown(*_: object, **__: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
@@ -222,14 +208,12 @@ async def test_dns_failure_marks_the_sink_unavailable(
     assert error.sink_unavailable
 
 
-async def test_malformed_url_marks_the_sink_unavailable() -> None:
+async def test_malformed_url_marks_the_sink_unavailable():
     assert (await refusal("http://[::1")).sink_unavailable
 
 
 @pytest.mark.parametrize(("secret", "is_sent"), [(b"\xff\xfe", True), (b"two\nlines", False)])
-async def test_malformed_secret_is_reported_as_a_sink_failure(
-    receiver: Receiver, tmp_path: Path, secret: bytes, is_sent: bool
-) -> None:
+async def test_malformed_secret_is_reported_as_a_sink_failure(receiver, tmp_path, secret, is_sent):
     (tmp_path / "pager_token").write_bytes(secret)
     receiver.answer = {"status": 401}
     error = await refusal(receiver.url, "alertmanager", secrets=tmp_path, secret_ref=REF)
@@ -245,9 +229,7 @@ SECRET_URLS = (
 
 
 @pytest.mark.parametrize("url", SECRET_URLS)
-async def test_secrets_in_urls_and_headers_are_redacted_from_errors(
-    receiver: Receiver, tmp_path: Path, url: str
-) -> None:
+async def test_secrets_in_urls_and_headers_are_redacted_from_errors(receiver, tmp_path, url):
     receiver.repeats = True
     address = url.format(url=receiver.url, server=receiver.url.removeprefix("http://"))
     assert "Not Found" in (await refusal(address)).message
@@ -292,18 +274,14 @@ async def names(monkeypatch: pytest.MonkeyPatch) -> None:
         ("pager.corp.example", False),
     ],
 )
-async def test_proxy_is_used_only_for_external_hosts(
-    names: None, monkeypatch: pytest.MonkeyPatch, host: str, is_asked: bool
-) -> None:
+async def test_proxy_is_used_only_for_external_hosts(names, monkeypatch, host, is_asked):
     monkeypatch.setenv("http_proxy", "proxy.example:3128")
     monkeypatch.setenv("no_proxy", "not-by-proxy.example")
     monkeypatch.setattr(proxies, "DNS_TIMEOUT_SECONDS", 0.1)
     assert await proxies.proxy_for(f"http://{host}:9093/hook") == ("http://proxy.example:3128" if is_asked else None)
 
 
-async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
-    receiver: Receiver, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(receiver, monkeypatch, text_snapshot):
     monkeypatch.setenv("http_proxy", receiver.url.replace("//", "//us:GEHEIM@"))
     monkeypatch.setattr(proxies, "_is_internal_host", lambda _host: asyncio.sleep(0, result=False))
     await send("webhook", "http://hooks.invalid/hook")
@@ -314,7 +292,7 @@ async def test_alerts_are_sent_through_the_proxy_and_its_password_is_redacted(
     assert "GEHEIM" not in (await refusal("http://hooks.invalid/hook")).message
 
 
-async def test_loopback_address_bypasses_the_proxy(receiver: Receiver, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loopback_address_bypasses_the_proxy(receiver, monkeypatch):
     monkeypatch.setenv("http_proxy", "http://127.0.0.1:1")
     await send("alertmanager", receiver.url)
     assert len(receiver.requests) == 1

@@ -1,7 +1,5 @@
 """The parts of ``GET /v1/socket`` that HTTP does not have. test_submission.py has the guarantees of both routes."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import gc

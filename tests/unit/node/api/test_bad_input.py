@@ -111,7 +111,7 @@ def operations(method: str) -> list[tuple[str, list[dict[str, Any]]]]:
     return [(path, found[method]["parameters"]) for path, found in paths.items() if method in found]
 
 
-async def test_odd_parameter_values_are_refused_or_harmless_on_every_endpoint(port: int) -> None:
+async def test_odd_parameter_values_are_refused_or_harmless_on_every_endpoint(port):
     body = encode(Actions(()))
     asked = 0
     for method in ("get", "post"):
@@ -152,12 +152,12 @@ async def test_odd_parameter_values_are_refused_or_harmless_on_every_endpoint(po
         ("/v1/blobs/", "path"),
     ],
 )
-async def test_unknown_or_invalid_parameter_or_path_is_named_in_the_error(port: int, target: str, field: str) -> None:
+async def test_unknown_or_invalid_parameter_or_path_is_named_in_the_error(port, target, field):
     assert refusal(*await raw(port, get(target)))["field"] == field
 
 
 @pytest.mark.quick
-async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
+async def test_parameter_bounds_match_the_openapi_document(port):
     checked = []
     for method in ("get", "post"):
         for path, parameters in operations(method):
@@ -189,7 +189,7 @@ async def test_parameter_bounds_match_the_openapi_document(port: int) -> None:
     ]  # fmt: skip
 
 
-async def test_wrong_method_error_lists_the_allowed_methods(port: int) -> None:
+async def test_wrong_method_error_lists_the_allowed_methods(port):
     for target, right in (("/v1/head", "GET"), ("/v1/actions", "POST")):
         status, body = await raw(port, f"PATCH {target} HTTP/1.1\r\nHost: x\r\n\r\n".encode())
         error = refusal(status, body)
@@ -214,14 +214,12 @@ async def test_wrong_method_error_lists_the_allowed_methods(port: int) -> None:
         (CBOR, {"Content_Encoding": "deflate"}, 400, "body"),
     ],
 )
-async def test_wrong_content_type_or_encoding_is_refused(
-    port: int, path: str, kind: str | None, headers: dict[str, str], status: int, field: str
-) -> None:
+async def test_wrong_content_type_or_encoding_is_refused(port, path, kind, headers, status, field):
     answer = await raw(port, post(path, b"not what it is said to be", kind=kind, **headers))
     assert (answer[0], refusal(*answer)["field"]) == (status, field)
 
 
-async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port: int) -> None:
+async def test_gzip_body_is_accepted_and_a_decompression_bomb_is_refused(port):
     body = encode(Actions(()))
     assert await raw(port, post("/v1/actions", gzip.compress(body), Content_Encoding="gzip")) == (
         200,
@@ -250,12 +248,12 @@ SPACED_JSON = b'{"actions": []' + b" " * 100_000 + b"}"
         pytest.param("gzip", gzip.compress(SPACED_JSON) + gzip.compress(b"") * 2000, 400, id="endless members"),
     ],
 )
-async def test_compressed_bodies_are_read_as_clients_write_them(port: int, encoding, body, status) -> None:
+async def test_compressed_bodies_are_read_as_clients_write_them(port, encoding, body, status):
     assert (await raw(port, post("/v1/actions", body, kind=JSON, Content_Encoding=encoding)))[0] == status
 
 
 @pytest.mark.parametrize("path", ["/v1/missing", "/v1/actions?wait=never"])
-async def test_the_body_of_a_refused_request_is_not_decompressed(port: int, path: str) -> None:
+async def test_the_body_of_a_refused_request_is_not_decompressed(port, path):
     """A decompressor would fail on this body, and end the connection before the second request."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(post(path, b"not gzip", Content_Encoding="gzip") + get("/livez", Connection="close"))
@@ -266,14 +264,14 @@ async def test_the_body_of_a_refused_request_is_not_decompressed(port: int, path
 
 
 @pytest.mark.quick
-async def test_a_header_that_is_too_long_gets_a_json_error_that_does_not_quote_it(port: int) -> None:
+async def test_a_header_that_is_too_long_gets_a_json_error_that_does_not_quote_it(port):
     status, body = await raw(port, get("/v1/head", Cookie="secret" * 2100))
     assert "cookies" in refusal(status, body)["remedy"]
     assert b"secret" not in body
 
 
 @pytest.mark.parametrize("levels", [16, 17, 30])
-async def test_a_payload_that_is_nested_too_deep_is_told_the_limit(levels: int) -> None:
+async def test_a_payload_that_is_nested_too_deep_is_told_the_limit(levels):
     payload = b"\xa1\x61a" * levels + b"\x00"
     action = dataclasses.replace(agent("ada").act("lake.fish", {}), payload_cbor=payload)
     with pytest.raises(ActionRefused) as refused:
@@ -306,7 +304,7 @@ async def test_a_payload_that_is_nested_too_deep_is_told_the_limit(levels: int) 
         (b'{"actions": [' + b"[]," * 100_000 + b"[]]}", "body"),
     ],
 )
-async def test_malformed_json_body_error_names_the_field(port: int, body: bytes, field: str) -> None:
+async def test_malformed_json_body_error_names_the_field(port, body, field):
     for kind in (JSON, "application/json; charset=wat"):
         error = refusal(*await raw(port, post("/v1/actions", body, kind=kind)))
         assert error["field"] == field
@@ -323,7 +321,7 @@ async def test_malformed_json_body_error_names_the_field(port: int, body: bytes,
         ("payload_cbor", "00" * 70_000), ("signature", "00" * 63), ("public_key", ""), ("public_key", {}),
     ],
 )  # fmt: skip
-async def test_invalid_json_field_is_named_in_the_error(port: int, field: str, value: Any) -> None:
+async def test_invalid_json_field_is_named_in_the_error(port, field, value):
     action = agent("ada").act("agent.register", {"position": [0, 0]})
     good = {name.name: getattr(action, name.name) for name in dataclasses.fields(action)}
     good = {name: item.hex() if isinstance(item, bytes) else item for name, item in good.items()}
@@ -335,7 +333,7 @@ async def test_invalid_json_field_is_named_in_the_error(port: int, field: str, v
     assert error["field"] in (f"actions[1].{field}", "body"), error
 
 
-async def test_mutated_messages_are_accepted_or_get_a_typed_error(port: int, world: MemoryWorld) -> None:
+async def test_mutated_messages_are_accepted_or_get_a_typed_error(port, world):
     genesis = world.material.genesis
     seeds = {
         "/v1/actions": encode(agent("bob").act("agent.register", {"position": [0, 0]})),
@@ -353,7 +351,7 @@ async def test_mutated_messages_are_accepted_or_get_a_typed_error(port: int, wor
 
 
 @pytest.mark.parametrize("path", POSTS)
-async def test_truncated_body_causes_no_internal_error(port: int, path: str) -> None:
+async def test_truncated_body_causes_no_internal_error(port, path):
     cut: tuple[bytes, ...] = (
         post(path, b"short", Content_Length="100"),
         post(path, b"5\r\nab", Transfer_Encoding="chunked").replace(b"Content-Length: 5\r\n", b""),
@@ -374,7 +372,7 @@ async def test_truncated_body_causes_no_internal_error(port: int, path: str) -> 
     assert (await raw(port, get("/livez")))[0] == 200
 
 
-async def test_client_disconnect_at_any_point_is_not_logged(port: int, caplog: pytest.LogCaptureFixture) -> None:
+async def test_client_disconnect_at_any_point_is_not_logged(port, caplog):
     requests = (
         b"", b"GET /v1/he", b"GET /v1/head HTTP/1.1\r\nHo", get("/v1/events?from=1"), get("/v1/blocks?from=1") * 20,
         *(post(path, b"short", Content_Length="100") for path in POSTS),
@@ -393,7 +391,7 @@ async def test_client_disconnect_at_any_point_is_not_logged(port: int, caplog: p
     assert [record.getMessage() for record in caplog.records] == []
 
 
-async def test_client_disconnect_during_a_blocked_write_is_not_logged(caplog: pytest.LogCaptureFixture) -> None:
+async def test_client_disconnect_during_a_blocked_write_is_not_logged(caplog):
     async def answer(_request: web.Request) -> web.StreamResponse:
         raise ConnectionError("Connection lost")  # as aiohttp raises when a stalled connection is lost
 
@@ -403,7 +401,7 @@ async def test_client_disconnect_during_a_blocked_write_is_not_logged(caplog: py
 
 
 @pytest.mark.quick
-async def test_head_request_has_the_status_of_get_and_no_body(port: int) -> None:
+async def test_head_request_has_the_status_of_get_and_no_body(port):
     for path, methods in openapi_document(OPERATIONS)["paths"].items():
         if "get" in methods and path != "/v1/events":
             target = re.sub(r"{\w+}", "1", path)
@@ -439,20 +437,20 @@ async def test_head_request_has_the_status_of_get_and_no_body(port: int) -> None
         b"GET /v1/head HTTP/1.1\r\nHost: x\r\nExpect: wat\r\n\r\n",
     ],
 )
-async def test_malformed_http_gets_a_4xx_and_the_node_keeps_serving(port: int, request_bytes: bytes) -> None:
+async def test_malformed_http_gets_a_4xx_and_the_node_keeps_serving(port, request_bytes):
     status, body = await raw(port, request_bytes)
     assert 400 <= status < 500, body
     assert b"Traceback" not in body
     assert (await raw(port, get("/livez")))[0] == 200
 
 
-async def test_malformed_irrelevant_headers_are_ignored(port: int) -> None:
+async def test_malformed_irrelevant_headers_are_ignored(port):
     for headers in ({"Accept": "\x80"}, {"Range": "bytes=-1-"}, {"If_None_Match": '"'}, {"Cookie": "a=b; c"}):
         status, _ = await raw(port, get("/v1/head", **headers))
         assert status == 200
 
 
-async def test_invalid_last_event_id_is_refused(port: int) -> None:
+async def test_invalid_last_event_id_is_refused(port):
     """Starting at the head instead would silently skip events."""
     for last in ("-1", "x", "1.5", "9" * 19, "9" * 400, "\x80"):
         status, body = await raw(port, get("/v1/events", Last_Event_ID=last))

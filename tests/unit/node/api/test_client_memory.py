@@ -1,7 +1,5 @@
 """All clients of a node share one memory budget, and stalled clients do not lock out the ones that read."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import gc
@@ -25,7 +23,7 @@ from agentworld_supervisor.share_proxy import ShareProxy
 from tests.unit.node.api.routes import HANDSHAKE, ROUTES, ask_over, masked_frame
 from tests.unit.node.api.test_server import CBOR, Http, committed, error_of, http
 from tests.unit.node.material import agent
-from tests.unit.node.running import PATIENCE, MemoryWorld, RunningNode
+from tests.unit.node.running import PATIENCE, RunningNode
 from tests.waiting import eventually
 
 __all__ = ["http"]
@@ -139,9 +137,7 @@ def evictions(node: RunningNode) -> int:
         ("/v1/state?prefix=object/", "application/json", 1),
     ],
 )
-async def test_unread_responses_are_bounded_and_a_reader_is_served(
-    http: Http, node: RunningNode, clients: Clients, path: str, accept: str, addresses: int
-) -> None:
+async def test_unread_responses_are_bounded_and_a_reader_is_served(http, node, clients, path, accept, addresses):
     height = await commit_objects(http)
     unread_path = path.replace("&to={height}", "").format(height=height)
     path = path.format(height=height)
@@ -157,9 +153,7 @@ async def test_unread_responses_are_bounded_and_a_reader_is_served(
 
 
 @pytest.mark.usefixtures("small_budget")
-async def test_readers_that_exceed_the_budget_together_wait_and_are_not_evicted(
-    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_readers_that_exceed_the_budget_together_wait_and_are_not_evicted(http, node, monkeypatch):
     monkeypatch.setattr(budget, "STALL_SECONDS", PATIENCE)
     monkeypatch.setattr(budget, "HOLD_SECONDS", PATIENCE)
     await commit_objects(http)
@@ -167,14 +161,14 @@ async def test_readers_that_exceed_the_budget_together_wait_and_are_not_evicted(
     assert (len(set(bodies)), evictions(node)) == (1, 0)
 
 
-async def test_a_response_larger_than_the_budget_is_sent(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_response_larger_than_the_budget_is_sent(http, monkeypatch):
     await commit_objects(http, 50)
     monkeypatch.setattr(budget, "BUDGET_BYTES", MIB // 4)
     monkeypatch.setattr(budget, "OVERDRAFT_BYTES", MIB // 4)
     assert len((await http.get("/v1/state?prefix=object/"))[1]["entries"]) == 50
 
 
-async def test_live_streams_share_one_copy_of_a_block(http: Http, node: RunningNode, clients: Clients) -> None:
+async def test_live_streams_share_one_copy_of_a_block(http, node, clients):
     for query in ("", "?agent=ada"):
         for _ in range(CLIENTS // 2):
             await read_until(await clients.send(get(f"/v1/events{query}")), b": alive")
@@ -185,9 +179,7 @@ async def test_live_streams_share_one_copy_of_a_block(http: Http, node: RunningN
 
 
 @pytest.mark.quick
-async def test_a_live_stream_misses_nothing_while_the_budget_is_full(
-    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_live_stream_misses_nothing_while_the_budget_is_full(http, node, monkeypatch):
     async with http.session.get(f"{http.url}/v1/events?from=1&to=4") as response:
         assert await response.content.readline() == b": alive\n"
         with monkeypatch.context() as patch:
@@ -199,9 +191,7 @@ async def test_a_live_stream_misses_nothing_while_the_budget_is_full(
     assert [json.loads(line[6:])["height"] for line in lines if line.startswith("data: ")] == [1, 2, 3, 4]
 
 
-async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
-    http: Http, node: RunningNode, clients: Clients, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(http, node, clients, monkeypatch):
     await commit_objects(http)
     monkeypatch.setattr(budget, "BUDGET_BYTES", MIB // 4)
     monkeypatch.setattr(budget, "STALL_SECONDS", 10 * PATIENCE)  # as if it read a little now and then
@@ -210,9 +200,7 @@ async def test_a_client_that_reads_very_slowly_cannot_keep_the_budget(
     assert 'agentworld_http_evicted_total{limit="memory"} 1' in node.node.metrics.page()
 
 
-async def test_tokens_behind_one_proxy_have_separate_shares_of_the_budget(
-    http: Http, node: RunningNode, clients: Clients, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_tokens_behind_one_proxy_have_separate_shares_of_the_budget(http, node, clients, monkeypatch):
     await commit_objects(http)
     monkeypatch.setattr(guard, "authenticate", lambda _, token, **__: Client(role=Role.READ, token_name=token))
     monkeypatch.setattr(budget, "STALL_SECONDS", 10 * PATIENCE)
@@ -225,9 +213,7 @@ async def test_tokens_behind_one_proxy_have_separate_shares_of_the_budget(
         assert answer.split()[1] == status
 
 
-async def test_request_that_times_out_waiting_for_the_budget_gets_a_retryable_error(
-    http: Http, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_request_that_times_out_waiting_for_the_budget_gets_a_retryable_error(http, monkeypatch):
     monkeypatch.setattr(budget, "BUDGET_BYTES", 0)
     monkeypatch.setattr(connections, "TURN_SECONDS", 0.05)
     answer = await http.get("/v1/state")
@@ -252,9 +238,7 @@ GZIP = "Content-Encoding: gzip\r\n"
         pytest.param(post(gzip.compress(bytes(MIB)), headers=GZIP)[:-8], id="unfinished compressed body"),
     ],
 )
-async def test_unfinished_and_oversized_requests_are_bounded(
-    http: Http, node: RunningNode, clients: Clients, request_bytes: bytes
-) -> None:
+async def test_unfinished_and_oversized_requests_are_bounded(http, node, clients, request_bytes):
     with memory_stays_below(12 * MIB):
         for _ in range(20):
             await clients.send(request_bytes)
@@ -266,8 +250,8 @@ async def test_unfinished_and_oversized_requests_are_bounded(
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("kind", ["small", "large", "unfinished"])
 async def test_a_flood_of_actions_from_clients_that_do_not_read_is_bounded(
-    http: Http, node: RunningNode, clients: Clients, monkeypatch: pytest.MonkeyPatch, route: str, kind: str
-) -> None:
+    http, node, clients, monkeypatch, route, kind
+):
     monkeypatch.setattr(action_socket, "MAX_ARRIVING_BYTES", MIB // 2)
     (registration,), go_on, loop = create_objects(0), asyncio.Event(), asyncio.get_running_loop()
     await committed(http, registration)
@@ -291,9 +275,7 @@ async def test_a_flood_of_actions_from_clients_that_do_not_read_is_bounded(
     assert node.server.connections.budget.total_bytes == 0
 
 
-async def test_a_socket_stops_reading_while_its_client_does_not_read_and_then_answers_everything(
-    http: Http, node: RunningNode, clients: Clients
-) -> None:
+async def test_a_socket_stops_reading_while_its_client_does_not_read_and_then_answers_everything(http, node, clients):
     (registration,), count = create_objects(0), 1500
     await committed(http, registration)
     client, loop = await clients.send(HANDSHAKE), asyncio.get_running_loop()
@@ -308,7 +290,7 @@ async def test_a_socket_stops_reading_while_its_client_does_not_read_and_then_an
     await sending
 
 
-async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http: Http, clients: Clients) -> None:
+async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http, clients):
     await commit_objects(http)
     large_request = post(bytes(MIB // 2))
     with memory_stays_below(8 * MIB):
@@ -317,9 +299,7 @@ async def test_an_idle_connection_keeps_neither_its_body_nor_its_response(http: 
             assert b"200 OK" in await read_until(await clients.send(get("/v1/state?prefix=object/o1")), b"null}")
 
 
-async def test_a_new_connection_replaces_the_oldest_idle_one_but_no_stream(
-    http: Http, clients: Clients, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_new_connection_replaces_the_oldest_idle_one_but_no_stream(http, clients, monkeypatch):
     monkeypatch.setattr(connections, "MAX_CONNECTIONS", 3)
     stream = await clients.send(get("/v1/events"))
     await read_until(stream, b": alive")
@@ -334,7 +314,7 @@ async def test_a_new_connection_replaces_the_oldest_idle_one_but_no_stream(
     assert b"200 OK" in await read_until(newer, b"ok\n")
 
 
-async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(alone: MemoryWorld) -> None:
+async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(alone):
     (gateway,) = await alone.start("g0")  # without its validator, so that nothing is committed
     clients = Clients(gateway)
     try:
@@ -346,9 +326,7 @@ async def test_a_request_stops_waiting_for_a_commit_when_its_client_disconnects(
     assert (len(gateway.node.mempool), gateway.node.gateway._waiters.count) == (1, 0)
 
 
-async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
-    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(http, node, monkeypatch):
     monkeypatch.setattr(ledger, "MAX_CACHED_RECEIPT_BYTES", 1)
     actions = create_objects(3)
     for action in actions:
@@ -360,9 +338,7 @@ async def test_queries_cannot_grow_the_receipt_cache_beyond_its_size(
 
 
 @pytest.mark.usefixtures("small_budget")
-async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
-    http: Http, node: RunningNode, clients: Clients
-) -> None:
+async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(http, node, clients):
     await commit_objects(http)
     door = ShareProxy({"look": "secret"}, lambda: Endpoint(node.url))
     listening = socket.create_server(("127.0.0.1", 0))
@@ -379,7 +355,7 @@ async def test_share_proxy_memory_is_bounded_for_clients_that_do_not_read(
         await door.close()
 
 
-async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
+async def test_a_state_page_is_not_decoded_as_a_whole(http):
     ada = agent("ada")
     actions = [ada.act("agent.register", {"position": [0, 0]})]
     actions += [ada.act("object.create", {"object_id": f"o{n}", "data": [[]] * 4000}) for n in range(20)]
@@ -389,7 +365,7 @@ async def test_a_state_page_is_not_decoded_as_a_whole(http: Http) -> None:
     assert [entry["value"]["data"] for entry in json.loads(body)["entries"]] == [[[]] * 4000] * 20
 
 
-async def test_stream_stays_open_while_it_waits_for_the_budget(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_stays_open_while_it_waits_for_the_budget(http, monkeypatch):
     height = await commit_objects(http, 1)
     monkeypatch.setattr(connections, "TURN_SECONDS", 0.01)
     with monkeypatch.context() as patch:
@@ -400,7 +376,7 @@ async def test_stream_stays_open_while_it_waits_for_the_budget(http: Http, monke
         assert (await response.text()).count("event: block") == height
 
 
-async def test_a_client_resumes_an_evicted_stream_without_loss_or_duplicates(http: Http, node: RunningNode) -> None:
+async def test_a_client_resumes_an_evicted_stream_without_loss_or_duplicates(http, node):
     ada = agent("ada")
     await committed(http, ada.act("agent.register", {"position": [0, 0]}))
     heights = []

@@ -1,7 +1,5 @@
 """One list of scenarios for the Python and the JavaScript client: nonces that another program has used, and stalls."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json

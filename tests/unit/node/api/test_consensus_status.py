@@ -1,17 +1,13 @@
 """Consensus progress as reported by the HTTP API, the node status and ``agentworld consensus status``."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
 import socket
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, NO_ANSWER, app
@@ -46,7 +42,7 @@ async def invoke(*words: str) -> Result:
     return await asyncio.to_thread(CliRunner().invoke, app, ["consensus", "status", *words])
 
 
-async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+async def test_idle_world_is_reported_as_idle(tmp_path, text_snapshot):
     async with memory_world(Material(tmp_path, others=("g0",))) as world:
         leader = await eventually(world.leader, what="a leader")
         await world.commit("v0", registrations(2)[1])
@@ -78,9 +74,7 @@ async def test_idle_world_is_reported_as_idle(tmp_path: Path, text_snapshot: Sna
         assert len(shown.output.splitlines()) <= 24, "one screen"
 
 
-async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(tmp_path, monkeypatch, text_snapshot):
     async with memory_world(Material(tmp_path), start=False) as world:
         # A validator proposes only after comparing revocations with a quorum, so a third one runs at first.
         (third,) = await world.start("v2", roles=("validator", "storage"))
@@ -109,7 +103,7 @@ async def test_missing_quorum_names_absent_validators_and_becomes_a_stall(
         assert found["verdict"]["stalled"] is False
 
 
-async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+async def test_missing_prevotes_are_reported_by_validator(tmp_path, text_snapshot):
     """One validator's engine is disabled, so it stays connected but sends no votes."""
     async with memory_world(Material(tmp_path), start=False) as world:
         await world.start("v0", "v1", "v2")
@@ -134,16 +128,14 @@ async def test_missing_prevotes_are_reported_by_validator(tmp_path: Path, text_s
         assert json.loads(as_json.output)["height"] == 1
 
 
-async def test_unknown_local_node_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unknown_local_node_is_refused(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     result = await invoke("--node", "v9")
     assert result.exit_code == FAILED
 
 
-async def test_unresponsive_node_is_reported_after_a_timeout(
-    monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_unresponsive_node_is_reported_after_a_timeout(monkeypatch, text_snapshot):
     """The kernel still accepts connections for a frozen process, which then never responds."""
     monkeypatch.setattr(consensus, "REQUEST_TIMEOUT_SECONDS", 0.2)
     with socket.create_server(("127.0.0.1", 0)) as frozen:
@@ -155,7 +147,7 @@ async def test_unresponsive_node_is_reported_after_a_timeout(
     assert said == text_snapshot
 
 
-def test_disk_usage_ratio_matches_df(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_usage_ratio_matches_df(monkeypatch):
     """Reserved space counts as neither used nor free."""
     node: Any = SimpleNamespace(config=SimpleNamespace(data_folder="/data"))
     monkeypatch.setattr(status.shutil, "disk_usage", lambda _: SimpleNamespace(total=250, used=30, free=60))

@@ -1,11 +1,8 @@
 """The events of a large block are decoded one at a time for clients."""
 
-from __future__ import annotations
-
 import json
 import tracemalloc
 from dataclasses import replace
-from pathlib import Path
 
 import pytest
 
@@ -26,7 +23,7 @@ def make_segment(count: int) -> EventSegment:
     return EventSegment(tuple(WorldEvent(number, 1, "", "a.b", {"x": [number, b"\x01"]}) for number in range(count)))
 
 
-async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path: Path) -> None:
+async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path):
     parameters = replace(PARAMETERS, max_batch_actions=32, max_batch_bytes=2**20, journal_events_per_segment=4096)
     chain, data = Chain(make_genesis(parameters=parameters)), [[]] * 8000
     chain.commit(register("ada"))
@@ -46,12 +43,12 @@ async def test_a_block_of_empty_lists_is_never_decoded_as_a_whole(tmp_path: Path
 
 
 @pytest.mark.parametrize("count", [0, 1, 23, 24, 256])
-def test_decode_items_yields_the_same_items_as_the_whole_message(count: int) -> None:
+def test_decode_items_yields_the_same_items_as_the_whole_message(count):
     segment = make_segment(count)
     assert tuple(decode_items(WorldEvent, encode(segment), container=EventSegment)) == segment.events
 
 
-def test_malformed_lists_of_items_are_refused() -> None:
+def test_malformed_lists_of_items_are_refused():
     data = encode(make_segment(2))
     other_schema, long_count = data[:1] + b"\x11" + data[2:], data[:2] + b"\x98\x02" + data[3:]
     for wrong in (data + b"\x00", other_schema, long_count, *(data[:size] for size in range(len(data)))):
@@ -59,9 +56,7 @@ def test_malformed_lists_of_items_are_refused() -> None:
             list(decode_items(WorldEvent, wrong, container=EventSegment))
 
 
-async def test_a_past_state_is_rebuilt_without_holding_its_records_decoded(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_past_state_is_rebuilt_without_holding_its_records_decoded(tmp_path, monkeypatch):
     monkeypatch.setattr(past_states, "REPLAY_BATCH_BYTES", 4096)
     chain, data = Chain(), [[]] * 2000
     chain.commit(register("ada"))

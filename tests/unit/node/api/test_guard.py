@@ -1,7 +1,5 @@
 """The guard denies by default. tests/integration/node/test_access_control.py checks every route against every role."""
 
-from __future__ import annotations
-
 import asyncio
 from unittest.mock import Mock
 

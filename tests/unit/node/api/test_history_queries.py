@@ -1,7 +1,5 @@
 """History queries of the HTTP API: past states, block ranges, event filters and timelines."""
 
-from __future__ import annotations
-
 import gzip
 import json
 import weakref
@@ -9,7 +7,6 @@ from typing import Any
 
 import aiohttp
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.history import state_at
 from agentworld_client.gateway import GatewayClient
@@ -18,7 +15,6 @@ from agentworld_core.world.tree import StateProof, verify_proof
 from agentworld_node.snapshots import past_states
 from tests.unit.node.api.test_server import Http, committed, error_of, http
 from tests.unit.node.material import agent
-from tests.unit.node.running import MemoryWorld, RunningNode
 from tests.unit.node.sync.test_state_sync import grow, join_late
 
 __all__ = ["http"]
@@ -33,7 +29,7 @@ async def walk(http: Http, steps: int) -> None:
 
 
 class TestPastStates:
-    async def test_state_and_proof_are_served_for_every_height(self, http: Http, node: RunningNode) -> None:
+    async def test_state_and_proof_are_served_for_every_height(self, http, node):
         await walk(http, 8)  # with snapshots at 3 and 6
         for height in (8, 2, 7, 3, 1):
             status, body = await http.get(f"/v1/state/agent/ada?height={height}&proof=1")
@@ -47,7 +43,7 @@ class TestPastStates:
             root = (await state_at(client, await client.genesis(), 5)).root
         assert (await http.get("/v1/state?height=5"))[1]["state_root"] == root
 
-    async def test_pages_pinned_to_a_height_come_from_the_same_state(self, http: Http) -> None:
+    async def test_pages_pinned_to_a_height_come_from_the_same_state(self, http):
         await walk(http, 2)
         _, first = await http.get("/v1/state?limit=2")
         await walk(http, 0)
@@ -56,7 +52,7 @@ class TestPastStates:
         assert (rest["state_root"], rest["next"]) == (first["state_root"], None)
         assert "agent/bob" not in [entry["key"] for entry in rest["entries"]]
 
-    async def test_differences_between_two_heights_are_paginated(self, http: Http) -> None:
+    async def test_differences_between_two_heights_are_paginated(self, http):
         await walk(http, 5)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         _, all_of_it = await http.get("/v1/state?since=2&height=6&limit=4096")
@@ -70,9 +66,7 @@ class TestPastStates:
         _, back = await http.get("/v1/state?prefix=agent/bob&since=6&height=2")
         assert [("value" in entry, entry["before"]["position"]) for entry in back["entries"]] == [(False, [0, 0])]
 
-    async def test_long_replay_is_spread_over_several_requests(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_long_replay_is_spread_over_several_requests(self, http, monkeypatch, text_snapshot):
         monkeypatch.setattr(past_states, "BLOCKS_PER_REQUEST", 1)
         await walk(http, 6)
         status, body = await http.get("/v1/state/agent/ada?height=5")
@@ -80,7 +74,7 @@ class TestPastStates:
         assert body["error"]["message"] == text_snapshot
         assert (await http.get("/v1/state/agent/ada?height=5"))[1]["value"]["position"] == [5, 0]
 
-    async def test_future_or_negative_height_is_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
+    async def test_future_or_negative_height_is_refused(self, http, text_snapshot):
         await walk(http, 1)
         status, body = await http.get("/v1/state?height=2")
         assert (status, body["error"]["field"]) == (404, "block")
@@ -88,16 +82,14 @@ class TestPastStates:
         assert error_of(await http.get("/v1/state?height=-1")) == (400, "invalid_field", "height")
 
     @pytest.mark.quick
-    async def test_cache_of_past_states_is_bounded(
-        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_cache_of_past_states_is_bounded(self, http, node, monkeypatch):
         monkeypatch.setattr(past_states, "MAX_CACHED_BYTES", 1)
         await walk(http, 4)
         for height in (1, 2, 3):
             assert (await http.get(f"/v1/state/agent/ada?height={height}"))[0] == 200
         assert list(node.node.past_states._cache) == [2, 3]
 
-    async def test_gateway_fetches_pruned_blocks_from_peers(self, alone: MemoryWorld) -> None:
+    async def test_gateway_fetches_pruned_blocks_from_peers(self, alone):
         (first,) = await alone.start("v0")
         await grow(alone, "v0", 13)
         gateway = await join_late(alone)
@@ -118,7 +110,7 @@ class TestEvents:
         assert status == 200, body
         return [block["height"] for block in body["blocks"]], body["next"]
 
-    async def test_block_range_is_the_same_as_a_stream_and_as_a_list(self, http: Http) -> None:
+    async def test_block_range_is_the_same_as_a_stream_and_as_a_list(self, http):
         await walk(http, 5)
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4") as response:
             lines = (await response.text()).split("\n")
@@ -134,7 +126,7 @@ class TestEvents:
         async with http.session.get(f"{http.url}/v1/events?from=2&to=4", headers=headers) as response:
             assert response.status == 204
 
-    async def test_block_lists_the_outcome_of_each_action(self, http: Http) -> None:
+    async def test_block_lists_the_outcome_of_each_action(self, http):
         ada = agent("ada")
         register, send = (
             ada.act("agent.register", {"position": [0, 0]}),
@@ -148,7 +140,7 @@ class TestEvents:
             {"id": send.action_id, "actor": "ada", "kind": "message.send", "ok": False, "code": "not_found"},
         ]
 
-    async def test_events_are_filtered_by_kind_and_agent(self, http: Http) -> None:
+    async def test_events_are_filtered_by_kind_and_agent(self, http):
         await walk(http, 3)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         assert await self.listed(http, "kind=agent.moved") == ([2, 3], None)
@@ -166,7 +158,7 @@ class TestEvents:
             assert error_of(await http.get(f"/v1/events?agent={name}")) == (400, "invalid_field", "agent")
 
     @pytest.mark.parametrize("accept", ["application/json", "text/event-stream"])
-    async def test_response_is_compressed_only_if_the_client_accepts_gzip(self, http: Http, accept: str) -> None:
+    async def test_response_is_compressed_only_if_the_client_accepts_gzip(self, http, accept):
         await walk(http, 4)
         async with aiohttp.ClientSession(auto_decompress=False) as session:
             found = []
@@ -179,7 +171,7 @@ class TestEvents:
         assert len(found[0][1]) < len(found[1][1])
 
 
-async def test_full_receipt_includes_the_action_its_events_and_its_block(http: Http) -> None:
+async def test_full_receipt_includes_the_action_its_events_and_its_block(http):
     ada = agent("ada")
     register, move = ada.act("agent.register", {"position": [0, 0]}), ada.act("agent.move", {"to": [3, 4]})
     await committed(http, register, move)
@@ -191,7 +183,7 @@ async def test_full_receipt_includes_the_action_its_events_and_its_block(http: H
     assert (body["block"]["proposer_id"], body["block"]["signers"]) == ("v0", ["v0"])
 
 
-async def test_the_timeline_counts_actions_and_refusals(http: Http) -> None:
+async def test_the_timeline_counts_actions_and_refusals(http):
     await walk(http, 4)
     await committed(http, agent("ada").act("message.send", {"to": "nobody", "body": 1}))
     _, body = await http.get("/v1/timeline?buckets=3")
@@ -202,9 +194,7 @@ async def test_the_timeline_counts_actions_and_refusals(http: Http) -> None:
     assert (await http.get("/v1/timeline?from=9"))[1]["buckets"] == []
 
 
-async def test_a_list_ends_at_a_limit_and_the_client_table_has_the_rows_of_all_pages(
-    http: Http, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_list_ends_at_a_limit_and_the_client_table_has_the_rows_of_all_pages(http, monkeypatch):
     monkeypatch.setattr("agentworld_node.api.events.MAX_BLOCKS", 2)
     await walk(http, 4)
     for query, expected in (("", ([1, 2], 3)), ("from=4", ([4], None))):
@@ -218,7 +208,7 @@ async def test_a_list_ends_at_a_limit_and_the_client_table_has_the_rows_of_all_p
         assert await client.table(["agent.moved", "object.*"], start=3, to=3) == rows[1:2]
 
 
-async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_table_does_not_keep_the_blocks_in_memory(http, monkeypatch):
     class Block(dict):
         """A plain dict cannot be referenced weakly."""
 
@@ -238,7 +228,7 @@ async def test_a_table_does_not_keep_the_blocks_in_memory(http: Http, monkeypatc
     assert max(alive) == 1
 
 
-async def test_status_names_the_leader_immediately_after_a_restart(alone: MemoryWorld) -> None:
+async def test_status_names_the_leader_immediately_after_a_restart(alone):
     await alone.start("v0")
     await grow(alone, "v0", 1)
     await alone.stop()

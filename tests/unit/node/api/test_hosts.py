@@ -1,7 +1,5 @@
 """A gateway on loopback checks the Host header, so that a website cannot read the world by DNS rebinding."""
 
-from __future__ import annotations
-
 import aiohttp
 import pytest
 from aiohttp import web
@@ -11,7 +9,7 @@ from yarl import URL
 from agentworld_core.errors import Unauthorized
 from agentworld_node.api.hosts import build_host_check
 from tests.unit.node.material import settings_of
-from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.unit.node.running import RunningNode
 
 PROXY = {"X-Forwarded-For": "192.0.2.7"}
 
@@ -24,26 +22,26 @@ async def request_with_host(node: RunningNode, host: str, **headers: str) -> tup
         return response.status, await response.text()
 
 
-async def test_local_names_and_ip_addresses_are_allowed(node: RunningNode) -> None:
+async def test_local_names_and_ip_addresses_are_allowed(node):
     names = "localhost", "LOCALHOST:PORT", "localhost.:PORT", "aurora.localhost:PORT", "ip6-localhost", "aurora:PORT"
     for host in (*names, "127.0.0.1:9000", "[::1]:PORT", "192.0.2.1", ""):
         assert (await request_with_host(node, host))[0] != 403, host
 
 
-async def test_foreign_host_name_is_refused_with_a_remedy(node: RunningNode) -> None:
+async def test_foreign_host_name_is_refused_with_a_remedy(node):
     disguised = "localhost.evil.example:PORT", "127.0.0.1.evil.example"
     for host in ("evil.example:PORT", "evil.example", *disguised, "a.b:c:d", "[::1"):
         status, says = await request_with_host(node, host)
         assert (status, "localhost" in says, "spec.gateway.hosts" in says) == (403, True, True), host
 
 
-async def test_proxy_may_forward_its_public_name_but_not_with_the_node_port(node: RunningNode) -> None:
+async def test_proxy_may_forward_its_public_name_but_not_with_the_node_port(node):
     for host in ("world.example.com", "world.example.com:8443"):
         assert (await request_with_host(node, host, **PROXY))[0] != 403
     assert (await request_with_host(node, "evil.example:PORT", **PROXY))[0] == 403
 
 
-async def test_configured_host_names_are_allowed(alone: MemoryWorld) -> None:
+async def test_configured_host_names_are_allowed(alone):
     alone.material.write_settings({"gateway": {"hosts": ["aurora.test"]}})
     (node,) = await alone.start("v0")
     assert (await request_with_host(node, "aurora.test:PORT"))[0] != 403
@@ -51,7 +49,7 @@ async def test_configured_host_names_are_allowed(alone: MemoryWorld) -> None:
 
 
 @pytest.mark.parametrize("listens_on", ["::", "0.0.0.0", "192.0.2.1", "node.example"])
-async def test_host_is_checked_only_when_listening_on_loopback(listens_on: str) -> None:
+async def test_host_is_checked_only_when_listening_on_loopback(listens_on):
     async def answer(_request: web.Request) -> web.Response:
         return web.Response()
 

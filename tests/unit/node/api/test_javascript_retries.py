@@ -1,7 +1,5 @@
 """The JavaScript client keeps retrying for as long as a world is paused, and retries the error pages of a proxy."""
 
-from __future__ import annotations
-
 import shutil
 import subprocess
 from pathlib import Path
@@ -62,12 +60,12 @@ def run_script(tmp_path: Path, script: str) -> list[str]:
 
 
 @needs_nodejs
-def test_paused_error_is_retried_longer_than_other_errors(tmp_path: Path) -> None:
+def test_paused_error_is_retried_longer_than_other_errors(tmp_path):
     assert run_script(tmp_path, SCRIPT) == ["answered", "busy"]
 
 
 @needs_nodejs
-def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_path: Path) -> None:
+def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_path):
     assert run_script(tmp_path, PROXY_SCRIPT) == [
         "5xx answered 10",
         "cdn answered 3",
@@ -82,5 +80,5 @@ def test_error_pages_of_a_proxy_are_retried_and_a_mistyped_url_fails_sooner(tmp_
 
 
 @needs_nodejs
-def test_other_error_pages_raise_the_documented_errors(tmp_path: Path) -> None:
+def test_other_error_pages_raise_the_documented_errors(tmp_path):
     assert run_script(tmp_path, REFUSAL_SCRIPT) == ["AccessDenied"] * 2 + ["GatewayError"] * 3

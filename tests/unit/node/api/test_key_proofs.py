@@ -1,7 +1,5 @@
 """Another holder of an agent's ticket, at the same address but without the key, cannot lock out the agent."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from contextlib import AsyncExitStack

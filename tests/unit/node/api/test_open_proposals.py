@@ -1,7 +1,5 @@
 """The status of a node lists the proposals that can still be applied."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_node.api.open_proposals import OpenProposals
@@ -13,7 +11,7 @@ pytestmark = pytest.mark.quick
 CHANGES = {"patch": [{"set": {"path": ["motto"], "value": "onward"}}]}
 
 
-def test_a_proposal_is_listed_until_it_is_closed_or_its_base_is_outdated() -> None:
+def test_a_proposal_is_listed_until_it_is_closed_or_its_base_is_outdated():
     world, reader = GovernedWorld(), OpenProposals()
 
     def listed() -> list[tuple[int, str, int]]:

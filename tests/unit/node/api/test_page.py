@@ -1,7 +1,5 @@
 """The browser page: how a node serves it, and its JavaScript modules that run in Node.js."""
 
-from __future__ import annotations
-
 import base64
 import hashlib
 import re
@@ -11,17 +9,15 @@ from pathlib import Path
 
 import aiohttp
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.api import page
 from agentworld_node.api.page import PAGE_DIR
 from tests.prerequisites import needs_nodejs
-from tests.unit.node.running import MemoryWorld, RunningNode
 
 ROOT = Path(__file__).parents[4]
 
 
-async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node: RunningNode) -> None:
+async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node):
     async with aiohttp.ClientSession(node.url) as session:
         async with session.get("/") as response:
             assert (response.status, response.content_type) == (200, "text/html")
@@ -41,7 +37,7 @@ async def test_gateway_serves_the_page_and_all_its_assets_with_a_strict_csp(node
             assert response.status == 404
 
 
-async def test_page_needs_one_request_that_fits_three_round_trips_of_slow_start(node: RunningNode) -> None:
+async def test_page_needs_one_request_that_fits_three_round_trips_of_slow_start(node):
     async with aiohttp.request("GET", node.url) as response:
         assert re.findall(r'(?:src|href)="(?!data:)[^"]+"', await response.text()) == []
         assert int(response.headers["Content-Length"]) < (10 + 20 + 40) * 1400
@@ -51,9 +47,7 @@ async def test_page_needs_one_request_that_fits_three_round_trips_of_slow_start(
 
 
 @pytest.mark.parametrize("path", ["/", "/page/wire.js"])
-async def test_cached_page_is_valid_until_a_file_changes(
-    node: RunningNode, monkeypatch: pytest.MonkeyPatch, path: str
-) -> None:
+async def test_cached_page_is_valid_until_a_file_changes(node, monkeypatch, path):
     async with aiohttp.ClientSession(node.url) as session:
         async with session.get(path) as first:
             assert first.headers["Cache-Control"] == "no-cache"
@@ -70,7 +64,7 @@ async def test_cached_page_is_valid_until_a_file_changes(
             assert (third.status, "upgraded();" in await third.text()) == (200, True)
 
 
-async def test_page_can_be_disabled(alone: MemoryWorld) -> None:
+async def test_page_can_be_disabled(alone):
     alone.material.write_settings({"gateway": {"page": False}})
     (node,) = await alone.start("v0")
     async with aiohttp.ClientSession(node.url) as session:
@@ -80,9 +74,7 @@ async def test_page_can_be_disabled(alone: MemoryWorld) -> None:
                 assert "spec.gateway.page" in (await response.json())["error"]["remedy"]
 
 
-async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(alone, text_snapshot):
     (node,) = await alone.start("g0", roles=("storage",))
     async with aiohttp.ClientSession(node.url) as session, session.get("/") as response:
         assert (response.status, response.content_type) == (200, "text/plain")
@@ -93,7 +85,7 @@ async def test_storage_node_serves_a_plain_text_notice_instead_of_the_page(
 
 @needs_nodejs
 @pytest.mark.parametrize("script", ["page.test.mjs", "numbers.test.mjs"])
-def test_page_modules_pass_their_nodejs_tests(tmp_path: Path, script: str) -> None:
+def test_page_modules_pass_their_nodejs_tests(tmp_path, script):
     shutil.copytree(PAGE_DIR, tmp_path / "page")
     (tmp_path / "package.json").write_text('{"type": "module"}')
     command = (

@@ -1,7 +1,5 @@
 """The ``/v1/peers`` and ``/v1/providers`` endpoints."""
 
-from __future__ import annotations
-
 import json
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -42,7 +40,7 @@ async def ask(world: MemoryWorld, path: str) -> tuple[int, Any]:
     return status, json.loads(text)
 
 
-async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world: MemoryWorld) -> None:
+async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world):
     node = world.nodes["v0"].node
     node.scores.record_response(peer_id("g0"), "get_blocks", took_ms=7)
     world.nodes["v0"].network.link_overrides[peer_id("g0")] = {"round_trip_ms": 250, "undelivered_bytes": 900}
@@ -66,13 +64,13 @@ async def test_peers_are_listed_with_scores_and_bans_but_without_addresses(world
     assert "4002" not in json.dumps(found)
 
 
-async def test_member_id_and_roles_come_from_the_membership_directory(world: MemoryWorld) -> None:
+async def test_member_id_and_roles_come_from_the_membership_directory(world):
     status, text = await get(world.nodes["g0"].url, "/v1/peers")
     (member,) = [peer for peer in json.loads(text)["peers"] if peer["node_id"] == "v0"]
     assert (status, member["peer_id"], "validator" in member["roles"]) == (200, peer_id("v0"), True)
 
 
-async def test_providers_include_verified_holders_and_dht_results(world: MemoryWorld) -> None:
+async def test_providers_include_verified_holders_and_dht_results(world):
     block_hash = world.nodes["v0"].node.ledger.block_hash(1)
     stranger = world.network("g1")
     await stranger.start()
@@ -95,9 +93,7 @@ async def test_providers_include_verified_holders_and_dht_results(world: MemoryW
     assert [(peer["peer_id"], peer["proved"]) for peer in found["providers"]] == [("far", False)]
 
 
-async def test_snapshot_provider_is_found_through_discovery_alone(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_snapshot_provider_is_found_through_discovery_alone(world, monkeypatch):
     v0, g0 = (world.nodes[name].node for name in ("v0", "g0"))
     await grow(world, "v0", 3)
     block = v0.ledger.block(3)
@@ -112,9 +108,7 @@ async def test_snapshot_provider_is_found_through_discovery_alone(
     assert [(peer["node_id"], peer["proved"]) for peer in json.loads(text)["providers"]] == [("v0", False)]
 
 
-async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_response(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_response(world, monkeypatch):
     large = bytes(3 * 1024 * 1024)
     v0, g0 = (world.nodes[name].node for name in ("v0", "g0"))
     await g0.ledger.store_blobs([large])
@@ -131,9 +125,7 @@ async def test_holder_check_handles_large_blobs_and_bans_a_peer_for_a_malformed_
     assert v0.scores.is_banned(peer_id("g0"), GET_CONTENT, monotonic_ms())
 
 
-async def test_invalid_hash_and_too_many_lookups_are_refused(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_invalid_hash_and_too_many_lookups_are_refused(world, monkeypatch):
     status, found = await ask(world, "/v1/providers/abc")
     assert (status, found["error"]["code"], found["error"]["field"]) == (400, "invalid_field", "hash")
     monkeypatch.setattr(limits, "MAX_PEER_LOOKUPS", 0)

@@ -1,7 +1,5 @@
 """The limits and failures of the player API. tests/integration/node/test_player_access.py tests its secrecy."""
 
-from __future__ import annotations
-
 import asyncio
 import re
 from contextlib import aclosing

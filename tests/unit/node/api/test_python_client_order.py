@@ -1,7 +1,5 @@
 """An agent that does not await each action loses, repeats and reorders none, however a proxy fails."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 

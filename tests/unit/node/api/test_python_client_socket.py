@@ -1,7 +1,5 @@
 """The Python client submits single actions to a node over a WebSocket, through a proxy that breaks it."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from contextlib import asynccontextmanager

@@ -1,7 +1,5 @@
 """The cost of a query depends on the size of its response, not on the size of the world."""
 
-from __future__ import annotations
-
 import json
 from contextlib import ExitStack
 from typing import Any
@@ -21,8 +19,7 @@ from agentworld_node.api.limits import ConcurrencyLimit
 from agentworld_node.api.shares import share_of
 from agentworld_node.ledger.state_view import StateView
 from tests.unit.node.api.test_history_queries import walk
-from tests.unit.node.api.test_server import Http, http
-from tests.unit.node.running import RunningNode
+from tests.unit.node.api.test_server import http
 from tests.work import count_lines
 
 __all__ = ["http"]
@@ -39,7 +36,7 @@ def objects(count: int, value: str) -> dict[bytes, bytes]:
 
 @pytest.mark.parametrize("earlier_value", ["a", ""], ids=["changed", "created"])
 @pytest.mark.parametrize(("prefix", "position"), [("", 0.0), ("", 0.9), ("agent/", 0.0), ("zebra/", 0.0)])
-def test_cost_of_a_diff_page_does_not_grow_with_the_state(earlier_value: str, prefix: str, position: float) -> None:
+def test_cost_of_a_diff_page_does_not_grow_with_the_state(earlier_value, prefix, position):
     def lines_for(count: int) -> int:
         earlier, later = (
             state_view_of(objects(count, earlier_value) if earlier_value else {}),
@@ -56,9 +53,7 @@ STATES = st.dictionaries(KEYS, st.sampled_from([encode_value(1), encode_value("x
 
 
 @given(STATES, STATES, st.text("abq", max_size=2), st.text("abq", max_size=3))
-def test_diff_page_has_exactly_the_changed_keys_in_its_range(
-    earlier: dict[bytes, bytes], changes: dict[bytes, bytes], prefix: str, after: str
-) -> None:
+def test_diff_page_has_exactly_the_changed_keys_in_its_range(earlier, changes, prefix, after):
     for later in (changes, earlier | changes):
         page = state_view_of(later).entries(
             prefix, after=after, limit=999, max_bytes=2**20, since=state_view_of(earlier)
@@ -74,7 +69,7 @@ def emitted(name: str, payload: Any) -> dict[str, Any]:
     return {"event_id": 1, "tick": 1, "kind": "module.emitted", "payload": said, "caused_by": ""}
 
 
-def test_cost_of_an_event_filter_does_not_grow_with_its_kinds() -> None:
+def test_cost_of_an_event_filter_does_not_grow_with_its_kinds():
     def lines_for(count: int) -> int:
         wanted = EventFilter.of(",".join(f"k{number}*" for number in range(count)), None)
         wanted.takes(emitted("lake.caught", {}))
@@ -84,18 +79,18 @@ def test_cost_of_an_event_filter_does_not_grow_with_its_kinds() -> None:
 
 
 @given(st.lists(st.sampled_from(["*", "lake.*", "lake.c*", "lake", "lake.caught", "module.*", "l*"]), min_size=1))
-def test_event_filter_matches_the_same_kinds_as_is_one_of(kinds: list[str]) -> None:
+def test_event_filter_matches_the_same_kinds_as_is_one_of(kinds):
     for name in ("lake", "lake.caught", "lake.grown", "shop.sold"):
         event = emitted(name, {})
         assert EventFilter(tuple(kinds)).takes(event) == Event.from_json(event).is_one_of(kinds)
 
 
-def test_payload_is_not_searched_if_the_agent_is_the_actor() -> None:
+def test_payload_is_not_searched_if_the_agent_is_the_actor():
     wanted, event = EventFilter(agent="ada"), emitted("lake.caught", list(range(1000)))
     assert count_lines(lambda: wanted.takes(event, "ada")) < 100
 
 
-def test_checking_a_default_against_an_enum_is_linear_in_the_description() -> None:
+def test_checking_a_default_against_an_enum_is_linear_in_the_description():
     def lines_for(count: int) -> int:
         field = {"type": "array", "items": {"enum": list(range(count))}, "default": [count - 1] * count}
         return count_lines(lambda: parse_payload_schema(json.loads(json.dumps({"properties": {"x": field}})), "kind"))
@@ -124,7 +119,7 @@ SCHEMAS = st.recursive(
 
 
 @given(SCHEMAS, VALUES)
-def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str, Any], default: Any) -> None:
+def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema, default):
     payload: Any = {"properties": {"x": {**schema, "default": default}}}
     if fits(schema, default):
         parse_payload_schema(payload, "kind")
@@ -133,9 +128,7 @@ def test_a_default_is_accepted_exactly_when_it_fits_its_schema(schema: dict[str,
             parse_payload_schema(payload, "kind")
 
 
-async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
-    http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(http, node, monkeypatch):
     await walk(http, 4)
     monkeypatch.setattr("agentworld_node.ledger.event_search.SEARCH_BATCH_BLOCKS", 8)
     search = Mock(wraps=node.node.ledger.heights_with)
@@ -146,7 +139,7 @@ async def test_a_filter_with_many_kinds_searches_fewer_blocks_in_one_step(
     assert {call.args[2] - call.args[1] for call in search.call_args_list} == {1}
 
 
-def test_cost_of_taking_a_slot_does_not_grow_with_other_clients() -> None:
+def test_cost_of_taking_a_slot_does_not_grow_with_other_clients():
     places, another = ConcurrencyLimit("streams are open"), share_of(None, "another")
 
     def take_one() -> None:

@@ -1,7 +1,5 @@
 """Rate limits of the HTTP API, per client address and per agent."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator, Sequence
@@ -10,14 +8,13 @@ from typing import Any
 
 import aiohttp
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.messages import ActionEnvelope, Actions
 from agentworld_node.api import rate_limits
 from agentworld_node.gateway import client_admission
 from tests.unit.node.material import registrations, revocation, signer
-from tests.unit.node.running import MemoryWorld, RunningNode, get
+from tests.unit.node.running import RunningNode, get
 
 CBOR = "application/cbor"
 SLOW = {"rate_limit_per_second": 4, "rate_limit_burst": 3}
@@ -59,9 +56,7 @@ def refused(node: RunningNode) -> str:
     return next((line for line in node.node.metrics.page().splitlines() if line.startswith(f"{name}{{")), "")
 
 
-async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(
-    alone: MemoryWorld, clock: list[int], text_snapshot: SnapshotAssertion
-) -> None:
+async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(alone, clock, text_snapshot):
     (node,) = await alone.start("g0", **SLOW)
     _, actions = registrations(5)
     assert [await status(node, action) for action in actions[:3]] == [202] * 3
@@ -78,7 +73,7 @@ async def test_client_above_the_rate_gets_429_and_is_served_after_retry_after(
     assert actions[4].action_id not in node.node.mempool
 
 
-async def test_rate_limited_request_is_refused_without_reading_its_body(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_rate_limited_request_is_refused_without_reading_its_body(alone, clock):
     (node,) = await alone.start("g0", rate_limit_per_second=1)
     _, (one,) = registrations(1)
     assert await status(node, one) == 202
@@ -91,9 +86,7 @@ async def test_rate_limited_request_is_refused_without_reading_its_body(alone: M
         assert response.status == 429
 
 
-async def test_batch_is_charged_per_action_and_its_first_actions_are_accepted(
-    alone: MemoryWorld, clock: list[int]
-) -> None:
+async def test_batch_is_charged_per_action_and_its_first_actions_are_accepted(alone, clock):
     (node,) = await alone.start("g0", **SLOW)
     _, actions = registrations(9)
     results = await several(node, actions)
@@ -109,9 +102,7 @@ async def test_batch_is_charged_per_action_and_its_first_actions_are_accepted(
     assert ["error" in result for result in results] == [False] * 3 + [True] * 3
 
 
-async def test_duplicates_empty_batches_and_malformed_bodies_count_as_one_action(
-    alone: MemoryWorld, clock: list[int]
-) -> None:
+async def test_duplicates_empty_batches_and_malformed_bodies_count_as_one_action(alone, clock):
     (node,) = await alone.start("g0", rate_limit_per_second=4, rate_limit_burst=4)
     _, (one, other) = registrations(2)
     assert [await status(node, one), await status(node, one), await several(node, [])] == [202, 202, []]
@@ -122,7 +113,7 @@ async def test_duplicates_empty_batches_and_malformed_bodies_count_as_one_action
     assert await status(node, other, **forwarded) == 429, "a client cannot name another address"
 
 
-async def test_reads_and_governance_requests_are_not_rate_limited(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_reads_and_governance_requests_are_not_rate_limited(alone, clock):
     (node,) = await alone.start("v0", rate_limit_per_second=1)
     _, actions = registrations(2)
     assert [await status(node, action) for action in actions][1:] == [429]
@@ -133,15 +124,13 @@ async def test_reads_and_governance_requests_are_not_rate_limited(alone: MemoryW
         assert response.status == 200, await response.text()
 
 
-async def test_there_is_no_rate_limit_by_default(alone: MemoryWorld, clock: list[int]) -> None:
+async def test_there_is_no_rate_limit_by_default(alone, clock):
     (node,) = await alone.start("g0")
     _, actions = registrations(300)
     assert [result["status"] for result in await several(node, actions)] == ["pooled"] * 300
 
 
-async def test_per_agent_limit_is_charged_only_for_valid_signatures(
-    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_per_agent_limit_is_charged_only_for_valid_signatures(alone, monkeypatch):
     now = [1_000_000]
     monkeypatch.setattr(client_admission, "monotonic_ms", lambda: now[0])
     alone.material.write_settings({"gateway": {"actionsPerAgent": 2}})

@@ -1,7 +1,5 @@
 """The reads of an agent that has caused much work wait for a turn, but only while a light agent is active."""
 
-from __future__ import annotations
-
 import itertools
 from types import SimpleNamespace
 from unittest.mock import AsyncMock

@@ -1,7 +1,5 @@
 """A player who keeps getting refusals gets them late, and no other client does."""
 
-from __future__ import annotations
-
 import asyncio
 
 import aiohttp
@@ -25,7 +23,7 @@ from tests.waiting import eventually
 __all__ = ["plain_tokens"]
 
 
-def test_the_delay_starts_after_a_burst_and_ends_with_a_limited_debt(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_delay_starts_after_a_burst_and_ends_with_a_limited_debt(monkeypatch):
     monkeypatch.setattr(refusal_pacing, "monotonic_ms", lambda: 0)
     pacer, eve = RefusalPacer(), share_of(ticket_holder("eve"), PROXY)
     delays = [pacer.charge_socket(eve) for _ in range(1000)]
@@ -47,9 +45,7 @@ def strict(node: RunningNode, monkeypatch: pytest.MonkeyPatch) -> RunningNode:
 @pytest.mark.parametrize(
     ("path", "status"), [("player/rows?no=1", 400), ("status", 401), ("status", 403), ("no", 404), ("actions", 200)]
 )
-async def test_a_repeated_refusal_waits_within_the_memory_budget(
-    strict: RunningNode, monkeypatch: pytest.MonkeyPatch, path: str, status: int
-) -> None:
+async def test_a_repeated_refusal_waits_within_the_memory_budget(strict, monkeypatch, path, status):
     def refuse(*_arguments: object) -> None:
         raise Unauthenticated("the ticket is revoked")
 
@@ -74,7 +70,7 @@ async def test_a_repeated_refusal_waits_within_the_memory_budget(
 
 
 @pytest.mark.parametrize("is_action", [True, False])
-async def test_a_socket_rests_after_a_repeated_refusal(strict: RunningNode, is_action: bool) -> None:
+async def test_a_socket_rests_after_a_repeated_refusal(strict, is_action):
     async with aiohttp.ClientSession(strict.url, headers={"Authorization": "Bearer eve"}) as session:
         (await session.get("/v1/no")).close()
         async with session.ws_connect("/v1/socket") as client:

@@ -1,7 +1,5 @@
 """A node refuses the earlier tokens of a revoked or banned player."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import aiohttp

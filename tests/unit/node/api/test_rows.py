@@ -1,7 +1,5 @@
 """Reading a module's rows and description from a node, with the Python and JavaScript clients and the CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import functools
 import json
@@ -11,7 +9,6 @@ from typing import Any
 from unittest.mock import Mock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner
 
 from agentworld_cli.app import app
@@ -71,7 +68,7 @@ async def town(tmp_path: Path) -> AsyncIterator[RunningNode]:
         yield node
 
 
-async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
+async def test_rows_are_read_in_order_and_in_pages(town):
     async with town.client() as client:
         everybody = await client.rows("town", "players")
         assert [*everybody] == sorted(everybody, key=str.encode)
@@ -86,7 +83,7 @@ async def test_rows_are_read_in_order_and_in_pages(town: RunningNode) -> None:
 
 @pytest.mark.real_time
 @needs_nodejs
-async def test_javascript_client_reads_and_proves_rows(town: RunningNode, tmp_path: Path) -> None:
+async def test_javascript_client_reads_and_proves_rows(town, tmp_path):
     program = f"""
 import {{ get, Prover, rows }} from "agent-world";
 const which = {{ gateway: "{town.url}", module: "town", table: "players" }};
@@ -119,7 +116,7 @@ async def inspect_rows(town: RunningNode, *words: str) -> Any:
     return await asyncio.to_thread(both)
 
 
-async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_snapshot: SnapshotAssertion) -> None:
+async def test_inspect_rows_lists_tables_and_their_rows(town, text_snapshot):
     found, _ = await inspect_rows(town)
     assert found["tables"] == [{"module": "town", "table": "players", "rows": 303}]
     assert (await inspect_rows(town, "town"))[0] == found
@@ -136,9 +133,7 @@ async def test_inspect_rows_lists_tables_and_their_rows(town: RunningNode, text_
     assert (await inspect_rows(town, "town", "nobody"))[0]["rows"] == {}
 
 
-async def test_description_and_submit_help_list_the_actions_of_modules(
-    town: RunningNode, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_description_and_submit_help_list_the_actions_of_modules(town, monkeypatch, text_snapshot):
     read_artifact = Mock(wraps=description.read_artifact)
     monkeypatch.setattr(description, "read_artifact", read_artifact)
     async with town.client() as client:

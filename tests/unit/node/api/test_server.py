@@ -1,7 +1,5 @@
 """The HTTP API of a node: every endpoint and its error responses."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import functools
@@ -16,7 +14,6 @@ from urllib.parse import urlsplit
 import aiohttp
 import jsonschema  # type: ignore[import-untyped]
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_client.formats.json_format import document
@@ -117,7 +114,7 @@ async def committed(http: Http, *actions: ActionEnvelope) -> list[dict[str, Any]
 
 
 class TestSubmit:
-    async def test_single_cbor_action_is_pooled_and_then_committed(self, http: Http) -> None:
+    async def test_single_cbor_action_is_pooled_and_then_committed(self, http):
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions", encode(action))
         assert (status, body) in (
@@ -130,7 +127,7 @@ class TestSubmit:
         assert (status, body["status"], body["height"], body["ok"]) == (200, "committed", 1, True)
         assert await http.get(f"/v1/actions/{action.action_id[:9].upper()}") == (status, body)
 
-    async def test_actions_are_accepted_as_json_and_duplicates_get_the_original_receipt(self, http: Http) -> None:
+    async def test_actions_are_accepted_as_json_and_duplicates_get_the_original_receipt(self, http):
         ada, bob = agent("ada"), agent("bob")
         one = ada.act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions?wait=committed", document(one))
@@ -143,7 +140,7 @@ class TestSubmit:
         receipts = [result | {"duplicate": True} for result in body["results"]]
         assert await committed(http, two, one) == receipts[::-1]
 
-    async def test_tampered_action_is_refused(self, http: Http) -> None:
+    async def test_tampered_action_is_refused(self, http):
         for change, *expected in [
             ({"signature": bytes(64)}, 401, "invalid_signature", "signature"),
             ({"payload_hash": "a" * 64}, 400, "hash_mismatch", "payload_hash"),
@@ -153,7 +150,7 @@ class TestSubmit:
             action = dataclasses.replace(agent("ada").act("agent.register", {"position": [0, 0]}), **change)
             assert error_of(await http.post("/v1/actions", encode(action))) == tuple(expected), change
 
-    async def test_signed_but_invalid_action_is_refused_with_the_field(self, http: Http) -> None:
+    async def test_signed_but_invalid_action_is_refused_with_the_field(self, http):
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         for change, *expected in [
             ({"world_id": "other"}, 400, "wrong_world", "world_id"),
@@ -169,7 +166,7 @@ class TestSubmit:
             answer = await http.post("/v1/actions", encode(sign_action(action, signer(actor))))
             assert error_of(answer) == tuple(expected), change
 
-    async def test_wrong_key_and_used_nonce_are_refused(self, http: Http, text_snapshot: SnapshotAssertion) -> None:
+    async def test_wrong_key_and_used_nonce_are_refused(self, http, text_snapshot):
         ada = agent("ada")
         register = ada.act("agent.register", {"position": [0, 0]})
         await committed(http, register)
@@ -180,7 +177,7 @@ class TestSubmit:
         assert error_of(answer) == (409, "nonce_used", "nonce")
         assert answer[1]["error"]["message"] == text_snapshot
 
-    async def test_body_that_is_not_an_action_is_refused(self, http: Http) -> None:
+    async def test_body_that_is_not_an_action_is_refused(self, http):
         for body in (b"", b"\x81", b"\xff" * 100, encode(Actions(())) + b"\x00", b"\x9f" * 5000):
             assert error_of(await http.post("/v1/actions", body))[:2] == (400, "malformed_encoding"), body
         not_objects = b"{", b"\xff\xfe", b"[" * 100_000, b"[]", b"3", b"1" * 10_000
@@ -192,7 +189,7 @@ class TestSubmit:
             assert error_of(await http.post("/v1/actions", b"x", kind=kind))[:2] == (415, "unsupported")
         assert await http.post("/v1/actions", encode(Actions(()))) == (200, {"results": []})
 
-    async def test_json_error_names_the_invalid_field(self, http: Http) -> None:
+    async def test_json_error_names_the_invalid_field(self, http):
         good = document(agent("ada").act("agent.register", {"position": [0, 0]}))
         for field, value in (("signature", "zz"), ("nonce", "7"), ("nonce", -1), ("nonce", 1.5), ("payload_cbor", 7)):
             answer = await http.post("/v1/actions", {"actions": [{**good, field: value}]})
@@ -200,18 +197,18 @@ class TestSubmit:
             assert status == 400
             assert named.endswith(field), named
 
-    async def test_invalid_query_parameter_is_refused(self, http: Http) -> None:
+    async def test_invalid_query_parameter_is_refused(self, http):
         body = encode(agent("ada").act("agent.register", {"position": [0, 0]}))
         for field, value in (("wait", "soon"), *(("timeout_s", text) for text in ("0", "121", "x", "-1", "1e3", ""))):
             assert error_of(await http.post(f"/v1/actions?{field}={value}", body)) == (400, "invalid_field", field)
 
-    async def test_a_body_that_is_too_large_is_refused(self, http: Http) -> None:
+    async def test_a_body_that_is_too_large_is_refused(self, http):
         for path in ("/v1/actions", "/control/v1/directories"):
             data = io.BytesIO(bytes(limits.MAX_BODY_BYTES + 1))
             async with http.session.post(http.url + path, data=data, headers={"Content-Type": CBOR}) as response:
                 assert error_of((response.status, await response.json()))[:2] == (413, "too_large")
 
-    async def test_stalled_body_times_out(self, http: Http) -> None:
+    async def test_stalled_body_times_out(self, http):
 
         async def never() -> AsyncIterator[bytes]:
             yield b"x"
@@ -221,7 +218,7 @@ class TestSubmit:
         async with request as response:
             assert error_of((response.status, await response.json()))[:2] == (504, "timed_out")
 
-    async def test_concurrent_body_reads_are_limited(self, http: Http, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_concurrent_body_reads_are_limited(self, http, monkeypatch):
         monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 0)
         answer = await http.post("/v1/actions", LARGE_BODY)
         assert error_of(answer)[:2] == (503, "busy")
@@ -229,9 +226,7 @@ class TestSubmit:
         assert error_of(await http.post("/v1/actions", b"x"))[:2] == (400, "malformed_encoding"), "it needs no slot"
 
     @needs_linux("the loopback address 127.0.0.2")
-    async def test_stalled_bodies_block_only_their_own_address(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_stalled_bodies_block_only_their_own_address(self, http, monkeypatch):
         monkeypatch.setattr(limits, "MAX_CONCURRENT_BODIES", 4)
         server = urlsplit(http.url)
         slow = [await asyncio.open_connection(server.hostname, server.port) for _ in range(2)]
@@ -257,7 +252,7 @@ class TestWaitingForCommit:
         """Start a gateway without its validator, so that accepted actions are never committed."""
         return (await alone.start("g0"))[0]
 
-    async def test_action_not_committed_in_time_gets_504_and_stays_pooled(self, http: Http, node: RunningNode) -> None:
+    async def test_action_not_committed_in_time_gets_504_and_stays_pooled(self, http, node):
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         status, body = await http.post("/v1/actions?wait=committed&timeout_s=1", encode(action))
         assert (status, body["action_id"], body["status"]) == (504, action.action_id, "pooled")
@@ -269,7 +264,7 @@ class TestWaitingForCommit:
         assert await http.get(f"/v1/actions/{action.action_id[:8]}") == (200, first)
         assert node.node.gateway._waiters.count == 0
 
-    async def test_full_mempool_responds_with_retry_after(self, alone: MemoryWorld) -> None:
+    async def test_full_mempool_responds_with_retry_after(self, alone):
         (stuck,) = await alone.start("g0", mempool_max_actions=2, mempool_max_per_actor=1)
         agents, actions = registrations(3)
         async with aiohttp.ClientSession() as session:
@@ -289,9 +284,7 @@ class TestWaitingForCommit:
     @pytest.mark.parametrize(
         "limit", few_of(["mempool_max_actions", "mempool_max_per_actor", "mempool_max_per_source"])
     )
-    async def test_python_client_retries_until_the_mempool_has_room(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch, limit: str
-    ) -> None:
+    async def test_python_client_retries_until_the_mempool_has_room(self, alone, monkeypatch, limit):
         monkeypatch.setattr(mempool, "RETRY_AFTER_MS", 100)
         (node,) = await alone.start("v0", **{limit: 2})
         ada = agent("ada")
@@ -306,7 +299,7 @@ class TestWaitingForCommit:
 
 
 class TestReading:
-    async def test_there_is_no_head_before_the_first_block(self, http: Http, node: RunningNode) -> None:
+    async def test_there_is_no_head_before_the_first_block(self, http, node):
         assert error_of(await http.get("/v1/head")) == (404, "not_found", None)
         status, body = await http.get("/v1/genesis")
         assert (status, body["genesis_hash"]) == (200, genesis_hash(node.node.ledger.genesis))
@@ -315,7 +308,7 @@ class TestReading:
         status, body = await http.get("/v1/status")
         assert (status, body["head"]["height"], body["sync"]["state"]) == (200, 0, "in_sync")
 
-    async def test_blocks_and_head_are_served_as_cbor_and_json(self, http: Http, node: RunningNode) -> None:
+    async def test_blocks_and_head_are_served_as_cbor_and_json(self, http, node):
         _, actions = registrations(2)
         await committed(http, actions[0])
         await committed(http, actions[1])
@@ -333,7 +326,7 @@ class TestReading:
             assert (status, body["block"]["height"]) == (200, 2)
         assert decode(Blocks, (await http.get("/v1/blocks?from=3", accept=CBOR))[1]).bundles == ()
 
-    async def test_invalid_request_gets_a_typed_error(self, http: Http) -> None:
+    async def test_invalid_request_gets_a_typed_error(self, http):
         for path in (
             *(f"/v1/blocks/{name}" for name in ("7", "a" * 64, "a" * 8)),
             *(f"/v1/actions/{name}" for name in ("a" * 64, "a" * 8)),
@@ -353,7 +346,7 @@ class TestReading:
             assert error_of((response.status, await response.json()))[:2] == (405, "unsupported")
             assert "GET" in response.headers["Allow"]
 
-    async def test_state_proofs_and_blobs_are_served(self, http: Http, node: RunningNode) -> None:
+    async def test_state_proofs_and_blobs_are_served(self, http, node):
         ada = agent("ada")
         await committed(http, ada.act("agent.register", {"position": [3, 4]}))
         status, body = await http.get("/v1/state/agent/ada?proof=1")
@@ -365,7 +358,7 @@ class TestReading:
         async with http.session.get(f"{http.url}/v1/blobs/{bundle.block.action_root}") as response:
             assert content_id(await response.read()) == bundle.block.action_root
 
-    async def test_state_is_listed_by_prefix_in_pages(self, http: Http) -> None:
+    async def test_state_is_listed_by_prefix_in_pages(self, http):
         ada = agent("ada")
         register = ada.act("agent.register", {"position": [0, 0]})
         create = [ada.act("object.create", {"object_id": f"box-{n}", "data": n}) for n in range(5)]
@@ -385,7 +378,7 @@ class TestReading:
             assert await client.state_entries("object/", most=3) == found[:3]
             assert await client.state_entries("nothing/") == []
 
-    async def test_unusual_agent_data_is_readable_as_json(self, http: Http) -> None:
+    async def test_unusual_agent_data_is_readable_as_json(self, http):
         ada = agent("ada")
         data: Any = {
             "": None,
@@ -400,9 +393,7 @@ class TestReading:
         assert body["value"]["data"]["ключ"][1:3] == [1 - 2**53, 2**53 - 1]
 
     @pytest.mark.parametrize("number", [2**53, -(2**53)])
-    async def test_unsafe_javascript_integers_are_refused_but_stored_ones_stay_numbers(
-        self, http: Http, node: RunningNode, number: int
-    ) -> None:
+    async def test_unsafe_javascript_integers_are_refused_but_stored_ones_stay_numbers(self, http, node, number):
         ada = agent("ada")
         await committed(http, ada.act("agent.register", {"position": [0, 0]}))
         big = ada.act("object.create", {"object_id": "box", "data": {"n": [0, number]}})
@@ -414,7 +405,7 @@ class TestReading:
         await eventually(lambda: node.node.ledger.receipt(big.action_id), what="the action")
         assert (await http.get("/v1/state/object/box"))[1]["value"]["data"] == {"n": [0, number]}
 
-    async def test_directories_and_revocations_are_served(self, http: Http, node: RunningNode) -> None:
+    async def test_directories_and_revocations_are_served(self, http, node):
         for name in ("latest", "1"):
             _, raw = await http.get(f"/v1/directories/{name}", accept=CBOR)
             assert decode(Directory, raw) == node.node.ledger.genesis.directory
@@ -423,14 +414,14 @@ class TestReading:
         assert decode(Revocations, raw).statements == ()
         assert (await http.get("/v1/revocations"))[1]["statements"] == []
 
-    async def test_status_is_signed_on_request(self, http: Http, node: RunningNode) -> None:
+    async def test_status_is_signed_on_request(self, http, node):
         async with GatewayClient(http.url) as client:
             document, signer = await client.signed_status()
         assert (document["peer_id"], document["node_id"]) == (signer, "v0")
         async with http.session.get(f"{http.url}/v1/status", headers={"Agentworld-Nonce": "n" * 65}) as response:
             assert error_of((response.status, await response.json()))[:2] == (400, "invalid_field")
 
-    async def test_status_probes_and_metrics_are_served(self, http: Http, node: RunningNode) -> None:
+    async def test_status_probes_and_metrics_are_served(self, http, node):
         await committed(http, *registrations(2)[1])
         _, status = await http.get("/v1/status")
         assert status["signing"]["voting"] is True
@@ -460,7 +451,7 @@ class TestEventStream:
                     break
         return found
 
-    async def test_stream_covers_past_and_new_blocks_and_resumes_at_last_event_id(self, http: Http) -> None:
+    async def test_stream_covers_past_and_new_blocks_and_resumes_at_last_event_id(self, http):
         agents, actions = registrations(2)
         await committed(http, actions[0])
         async with http.session.get(f"{http.url}/v1/events?from=1") as response:
@@ -474,7 +465,7 @@ class TestEventStream:
         async with http.session.get(f"{http.url}/v1/events", headers=headers) as response:
             assert [number for number, _ in await self.read(response, 1)] == [3]
 
-    async def test_stream_starts_at_the_next_block_by_default(self, http: Http) -> None:
+    async def test_stream_starts_at_the_next_block_by_default(self, http):
         _, actions = registrations(2)
         await committed(http, actions[0])
         async with http.session.get(f"{http.url}/v1/events") as response:
@@ -482,9 +473,7 @@ class TestEventStream:
             await committed(http, actions[1])
             assert [number for number, _ in await self.read(response, 1)] == [2]
 
-    async def test_streams_are_limited_and_end_when_the_node_stops(
-        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_streams_are_limited_and_end_when_the_node_stops(self, http, node, monkeypatch):
         monkeypatch.setattr(limits, "MAX_STREAMS", 1)
         async with http.session.get(f"{http.url}/v1/events") as response:
             assert error_of(await http.get("/v1/events"))[:2] == (503, "busy")
@@ -492,15 +481,13 @@ class TestEventStream:
             node.node.stop()
             assert await response.content.read() == b"\n"
 
-    async def test_head_request_does_not_open_a_stream(self, http: Http) -> None:
+    async def test_head_request_does_not_open_a_stream(self, http):
         async with http.session.head(f"{http.url}/v1/events?from=1", timeout=aiohttp.ClientTimeout(10)) as response:
             assert (response.status, response.headers["X-Accel-Buffering"]) == (200, "no")
             assert await response.read() == b""
 
     @needs_linux("the loopback address 127.0.0.2")
-    async def test_one_address_gets_half_of_the_slots_and_a_disconnect_frees_its_slot(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_one_address_gets_half_of_the_slots_and_a_disconnect_frees_its_slot(self, http, monkeypatch):
         monkeypatch.setattr(limits, "MAX_STREAMS", 2)
         monkeypatch.setattr(subscribers, "KEEPALIVE_POLL_SECONDS", 0.01)
         async with http.session.get(f"{http.url}/v1/events") as response:
@@ -515,7 +502,7 @@ class TestEventStream:
                     if response.status == 200:
                         break
 
-    async def test_unreadable_block_ends_the_stream_with_an_error(self, http: Http, node: RunningNode) -> None:
+    async def test_unreadable_block_ends_the_stream_with_an_error(self, http, node):
         _, actions = registrations(2)
         await committed(http, actions[0])
         await committed(http, actions[1])
@@ -535,7 +522,7 @@ class TestEventStream:
 
 
 class TestControlApi:
-    async def test_next_directory_is_accepted_and_then_committed(self, http: Http, node: RunningNode) -> None:
+    async def test_next_directory_is_accepted_and_then_committed(self, http, node):
         directory = next_epoch(node.node.ledger.genesis.directory)
         status, body = await http.post("/control/v1/directories", encode(directory))
         assert (status, body["epoch"], body["status"]) == (200, 2, "waiting")
@@ -543,7 +530,7 @@ class TestControlApi:
         status, body = await http.post("/control/v1/directories", encode(directory))
         assert (status, body["status"]) == (200, "committed")
 
-    async def test_invalid_next_directory_is_refused(self, http: Http, node: RunningNode) -> None:
+    async def test_invalid_next_directory_is_refused(self, http, node):
         first = node.node.ledger.genesis.directory
         for directory, *expected in (
             (dataclasses.replace(next_epoch(first), signatures=()), 403, "unauthorized"),
@@ -556,7 +543,7 @@ class TestControlApi:
             assert error_of(await http.post("/control/v1/directories", encode(directory)))[:2] == tuple(expected)
             assert node.node.waiting_directory.get() is None
 
-    async def test_revocation_is_active_when_the_response_arrives(self, http: Http, node: RunningNode) -> None:
+    async def test_revocation_is_active_when_the_response_arrives(self, http, node):
         statement = revocation(signer("eve").key_id)
         for _ in range(2):
             status, body = await http.post("/control/v1/revocations", encode(statement))
@@ -564,9 +551,7 @@ class TestControlApi:
         assert (await http.get("/v1/status"))[1]["revocations"]["key_ids"] == [statement.key_id]
         assert decode(Revocations, (await http.get("/v1/revocations", accept=CBOR))[1]).statements == (statement,)
 
-    async def test_revocation_needs_governance_and_revoking_its_last_key_needs_force(
-        self, http: Http, node: RunningNode
-    ) -> None:
+    async def test_revocation_needs_governance_and_revoking_its_last_key_needs_force(self, http, node):
         forged = revocation(signer("eve").key_id, by="eve")
         assert error_of(await http.post("/control/v1/revocations", encode(forged)))[0] == 403
         last = encode(revocation(signer("gov").key_id))
@@ -576,14 +561,14 @@ class TestControlApi:
         directory = encode(next_epoch(node.node.ledger.genesis.directory))
         assert error_of(await http.post("/control/v1/directories", directory))[:2] == (403, "key_revoked")
 
-    async def test_malformed_body_is_refused(self, http: Http) -> None:
+    async def test_malformed_body_is_refused(self, http):
         for path in ("/control/v1/directories", "/control/v1/revocations"):
             for body in (b"", b"garbage", encode(agent("ada").act("agent.register", {"position": [0, 0]}))):
                 assert error_of(await http.post(path, body))[:2] == (400, "malformed_encoding")
 
 
 class TestApiContract:
-    async def test_the_openapi_document_describes_exactly_the_routes(self, http: Http, node: RunningNode) -> None:
+    async def test_the_openapi_document_describes_exactly_the_routes(self, http, node):
         status, body = await http.get("/openapi.json")
         assert (status, body) == (200, json.loads(json.dumps(openapi_document(OPERATIONS))))
         described = {(method.upper(), path) for path, methods in body["paths"].items() for method in methods}
@@ -598,8 +583,8 @@ class TestApiContract:
         assert len(set(ids)) == len(ids)
 
     async def test_unexpected_exception_is_logged_and_returned_as_500_without_details(
-        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-    ) -> None:
+        self, http, node, monkeypatch, caplog
+    ):
         monkeypatch.setattr(node.node.ledger, "directory", lambda _epoch: 1 // 0)
         with caplog.at_level(logging.ERROR):
             status, body = await http.get("/v1/directories/latest")
@@ -607,6 +592,6 @@ class TestApiContract:
         assert "division" not in body["error"]["message"]
         assert "ZeroDivisionError" in caplog.text
 
-    async def test_generic_signing_reproduces_the_signature_of_an_action(self) -> None:
+    async def test_generic_signing_reproduces_the_signature_of_an_action(self):
         action = agent("ada").act("agent.register", {"position": [0, 0]})
         assert sign(action, signer("ada")).signature == action.signature

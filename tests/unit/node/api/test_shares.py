@@ -1,7 +1,5 @@
 """Each player has its own share of a gateway's slots, memory and rate limit, and of the state."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import socket
@@ -42,7 +40,7 @@ from agentworld_supervisor.share_proxy import ShareProxy
 from tests.prerequisites import needs_linux
 from tests.unit.node.api.test_rate_limits import clock, posted
 from tests.unit.node.material import PARAMETERS, WORLD, Agent, Material, agent, registrations, signer
-from tests.unit.node.running import MemoryWorld, RunningNode, memory_world
+from tests.unit.node.running import RunningNode, memory_world
 from tests.waiting import eventually
 
 __all__ = ["clock"]
@@ -111,7 +109,7 @@ def take_all(limit: ConcurrencyLimit, slots: ExitStack, share: Share, max_count:
 
 
 class TestSlots:
-    def test_agents_behind_one_proxy_get_small_shares_and_leave_room_for_other_clients(self) -> None:
+    def test_agents_behind_one_proxy_get_small_shares_and_leave_room_for_other_clients(self):
         limit = ConcurrencyLimit("waits")
         with ExitStack() as slots:
             counts = [take_all(limit, slots, share_of(ticket_holder(f"a{n}"), PROXY)) for n in range(50)]
@@ -119,14 +117,12 @@ class TestSlots:
             assert take_all(limit, slots, share_of(TEAM, PROXY)) == 160
 
     @pytest.mark.parametrize(("client", "counts"), [(SHARED, [320, 160, 0]), (TEAM, [320, 0, 0])])
-    def test_a_shared_player_token_counts_by_address_unlike_that_of_a_team(
-        self, client: Client, counts: list[int]
-    ) -> None:
+    def test_a_shared_player_token_counts_by_address_unlike_that_of_a_team(self, client, counts):
         limit = ConcurrencyLimit("waits")
         with ExitStack() as slots:
             assert [take_all(limit, slots, share_of(client, f"192.0.2.{n}")) for n in range(3)] == counts
 
-    def test_clients_with_the_default_token_share_no_limit_with_other_addresses_or_with_strangers(self) -> None:
+    def test_clients_with_the_default_token_share_no_limit_with_other_addresses_or_with_strangers(self):
         shares = [*(share_of(DEFAULT, f"192.0.2.{n}") for n in range(3)), share_of(None, PROXY)]
         limit = ConcurrencyLimit("waits")
         with ExitStack() as slots:
@@ -134,14 +130,12 @@ class TestSlots:
         assert len({share.name for share in shares}) == len({share.rate_name for share in shares}) == 4
 
     @pytest.mark.parametrize(("address", "count"), [(GUEST_SOURCE_ADDRESS, 2), ("127.0.0.1", 1), (PROXY, 1)])
-    def test_only_the_share_proxy_can_name_the_address_of_a_guest(self, address: str, count: int) -> None:
+    def test_only_the_share_proxy_can_name_the_address_of_a_guest(self, address, count):
         shares = [share_of(Client(role=Role.PLAYER), address, guest_address=f"198.51.100.{n}") for n in range(2)]
         assert len({share.name for share in shares}) == len({share.memory_owner for share in shares}) == count
         assert len({share.rate_name for share in shares}) == 1
 
-    async def test_waiting_requests_count_for_their_agent_on_a_reused_connection(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_waiting_requests_count_for_their_agent_on_a_reused_connection(self, alone, monkeypatch):
         monkeypatch.setattr(agent_requests, "MAX_AGENT_REQUESTS", 2)
         (node,) = await alone.start("g0")  # without its validator, so that no action is committed
         players = {name: agent(name) for name in ("eve", "ada", "team")}
@@ -159,9 +153,7 @@ class TestSlots:
         await asyncio.gather(*waits)
         assert not node.server.app[LIMITS].agents._agents
 
-    async def test_stalled_uploads_of_an_agent_take_one_slot(
-        self, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_stalled_uploads_of_an_agent_take_one_slot(self, node, monkeypatch):
         monkeypatch.setattr(limits, "AGENT_BODY_BYTES", 32 * KIB)
         bodies = node.server.app[LIMITS]._bodies
         async with stalled_uploads(node.url, "eve", count=limits.MAX_CONCURRENT_BODIES):
@@ -183,7 +175,7 @@ async def share_proxy(node: RunningNode) -> AsyncIterator[tuple[ShareProxy, str]
         await proxy.close()
 
 
-async def test_the_share_proxy_counts_uploads_for_the_agent_of_a_ticket(node: RunningNode) -> None:
+async def test_the_share_proxy_counts_uploads_for_the_agent_of_a_ticket(node):
     async with share_proxy(node) as (proxy, url), aiohttp.ClientSession() as session:
         async with session.get(f"{url}/invite/secret/v1/player/world", headers={"Authorization": "Bearer eve"}):
             pass
@@ -196,7 +188,7 @@ async def test_the_share_proxy_counts_uploads_for_the_agent_of_a_ticket(node: Ru
 
 
 @needs_linux("several loopback addresses")
-async def test_guests_at_different_addresses_take_turns_and_cannot_choose_their_address(alone: MemoryWorld) -> None:
+async def test_guests_at_different_addresses_take_turns_and_cannot_choose_their_address(alone):
     (node,) = await alone.start("g0")
     headers = {"Content-Type": "application/cbor", GUEST_HEADER: "192.0.2.9"}
     async with share_proxy(node) as (_, url):
@@ -229,9 +221,7 @@ async def stalled_uploads(url: str, token: str, *, count: int, path: str = "/v1/
 
 
 @pytest.mark.quick
-async def test_an_agent_loses_borrowed_memory_as_soon_as_another_client_needs_it(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_an_agent_loses_borrowed_memory_as_soon_as_another_client_needs_it(monkeypatch):
     monkeypatch.setattr(budget, "STALL_SECONDS", 3600)
     monkeypatch.setattr(budget, "HOLD_SECONDS", 3600)
     memory, closed = MemoryBudget(), []
@@ -252,17 +242,17 @@ class TestRateLimit:
         limiter.charge_request(share)
         return limiter.admit(share, [agent("ada").act("chat.say", {"text": "x" * size}) for size in sizes])
 
-    def test_only_agents_have_a_default_and_each_has_its_own(self) -> None:
+    def test_only_agents_have_a_default_and_each_has_its_own(self):
         limiter = ClientRateLimiter(None, Metrics())
         clients = (ticket_holder("ada"), ticket_holder("bob"), SHARED, TEAM)
         assert [len(self.admit(limiter, client, [1] * 260).actions) for client in clients] == [256, 256, 260, 260]
 
     @pytest.mark.parametrize(("client", "count"), [(ticket_holder("ada"), 2), (SHARED, 2), (TEAM, 5)])
-    def test_only_players_pay_by_size(self, client: Client, count: int) -> None:
+    def test_only_players_pay_by_size(self, client, count):
         limiter = ClientRateLimiter(RateLimit(per_second=1, burst=20), Metrics())
         assert len(self.admit(limiter, client, [16_000] * 5).actions) == count
 
-    def test_the_largest_action_passes_the_lowest_limit_and_leaves_a_debt(self, clock: list[int]) -> None:
+    def test_the_largest_action_passes_the_lowest_limit_and_leaves_a_debt(self, clock):
         limiter = ClientRateLimiter(RateLimit(per_second=1, burst=1), Metrics())
         assert self.admit(limiter, SHARED, [65_000]).actions
         with pytest.raises(rate_limits.RateLimited, match="each started KiB") as refused:
@@ -271,13 +261,13 @@ class TestRateLimit:
         clock[0] += 64_000
         assert self.admit(limiter, SHARED, [65_000]).actions
 
-    def test_an_agent_borrows_credits_for_eight_seconds_and_its_responses_are_delayed(self) -> None:
+    def test_an_agent_borrows_credits_for_eight_seconds_and_its_responses_are_delayed(self):
         limiter, ada = ClientRateLimiter(RateLimit(per_second=1, burst=2), Metrics()), ticket_holder("ada")
         assert [self.admit(limiter, ada, [1]).delay_ms for _ in range(10)] == [0, *range(0, 9000, 1000)]
         with pytest.raises(rate_limits.RateLimited, match="the agent ada"):
             self.admit(limiter, ada, [1])
 
-    async def test_an_action_with_a_borrowed_credit_is_not_held_back(self, alone: MemoryWorld) -> None:
+    async def test_an_action_with_a_borrowed_credit_is_not_held_back(self, alone):
         (node,) = await alone.start("g0", rate_limit_per_second=1)
         ada = agent("ada")
         actions = [register(ada), *(ada.act("agent.move", {"to": [step, 0]}) for step in range(8))]
@@ -289,16 +279,14 @@ class TestRateLimit:
             request.cancel()
         await asyncio.wait(requests)
 
-    async def test_a_large_body_costs_credits_even_if_it_is_malformed(self, alone: MemoryWorld) -> None:
+    async def test_a_large_body_costs_credits_even_if_it_is_malformed(self, alone):
         (node,) = await alone.start("g0", rate_limit_per_second=1, rate_limit_burst=4)
         async with posted(node, bytes(256 * KIB), Authorization="Bearer players") as response:
             assert response.status == 400
         assert await outcomes(node, "players", [register(agent("ada"))]) == ["rate_limited"]
 
 
-async def test_concurrent_actions_of_an_agent_above_its_rate_are_all_committed_in_order(
-    alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_concurrent_actions_of_an_agent_above_its_rate_are_all_committed_in_order(alone, monkeypatch):
     monkeypatch.setattr(rate_limits, "DEFAULT_AGENT_RATE", RateLimit(per_second=200, burst=4))
     (node,) = await alone.start("v0")
     async with connect(node.url, agent="ada", key=signer("ada"), token="ada" + PADDING) as ada:
@@ -310,7 +298,7 @@ async def test_concurrent_actions_of_an_agent_above_its_rate_are_all_committed_i
 
 class TestStateOfSharedToken:
     @pytest.mark.parametrize("kind", ["object.create", "object.update", "message.send"])
-    async def test_a_player_leaves_a_quarter_of_the_state_and_others_can_join(self, tmp_path: Path, kind: str) -> None:
+    async def test_a_player_leaves_a_quarter_of_the_state_and_others_can_join(self, tmp_path, kind):
         eve, names = agent("eve"), (f"o{number}" for number in range(1000))
         payloads = {
             "object.create": lambda: {"object_id": next(names), "data": "x" * 5000},
@@ -333,7 +321,7 @@ class TestStateOfSharedToken:
             ]
             assert await outcomes(node, "players", others) == ["ok"] * 3
 
-    async def test_a_refusal_does_not_reveal_the_size_of_another_agents_object(self, tmp_path: Path) -> None:
+    async def test_a_refusal_does_not_reveal_the_size_of_another_agents_object(self, tmp_path):
         ada, eve = agent("ada"), agent("eve")
         async with small_world(tmp_path) as node:
             await outcomes(node, "team", [register(ada), register(eve), create(ada, "move", "scissors")])
@@ -341,7 +329,7 @@ class TestStateOfSharedToken:
             guesses = [eve.act("object.update", {"object_id": "move", "data": "x" * size}) for size in (4, 12)]
             assert await outcomes(node, "players", guesses) == ["reserved"] * 2
 
-    async def test_pending_actions_cannot_pass_the_check_together(self, tmp_path: Path) -> None:
+    async def test_pending_actions_cannot_pass_the_check_together(self, tmp_path):
         eve = agent("eve")
         async with small_world(tmp_path) as node:
             await outcomes(node, "players", [register(eve)])
@@ -350,9 +338,7 @@ class TestStateOfSharedToken:
             assert await outcomes(node, "players", actions) == ["ok"] * 2 + ["busy"] * 29, "nothing overtakes"
             assert await outcomes(node, "players", actions[2:4]) == ["ok"] * 2
 
-    async def test_registrations_leave_an_eighth_to_the_rules_but_a_ticket_still_registers(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_registrations_leave_an_eighth_to_the_rules_but_a_ticket_still_registers(self, tmp_path):
         eve = agent("eve")
         async with small_world(tmp_path) as node:
             await outcomes(node, "team", [register(eve), *(create(eve, f"o{n}", "x" * 16_000) for n in range(14))])
@@ -361,7 +347,7 @@ class TestStateOfSharedToken:
             assert state_size(node.node.ledger.chain.tree) <= STATE_LIMIT * 7 // 8
             assert await outcomes(node, "ada", [register(agent("ada"))]) == ["ok"]
 
-    async def test_a_ticket_replaces_its_key_once_in_a_nearly_full_state(self, tmp_path: Path) -> None:
+    async def test_a_ticket_replaces_its_key_once_in_a_nearly_full_state(self, tmp_path):
         eve, renewed = agent("eve"), Agent(signer("eve-2"), world_id=WORLD, actor_id="eve")
         joining = register(eve)
         first, second = (
@@ -381,7 +367,7 @@ class TestStateOfSharedToken:
                 ["reserved"],
             ]
 
-    async def test_a_committed_action_gets_its_receipt_although_there_is_no_room_now(self, tmp_path: Path) -> None:
+    async def test_a_committed_action_gets_its_receipt_although_there_is_no_room_now(self, tmp_path):
         eve = agent("eve")
         async with small_world(tmp_path) as node:
             first = [register(eve), create(eve, "first", 1)]
@@ -392,7 +378,7 @@ class TestStateOfSharedToken:
 
 class TestStateOfAgents:
     @pytest.mark.parametrize(("count", "waits"), [(1, False), (state_room.MAX_INLINE_CHANGES + 1, True)])
-    async def test_later_requests_cannot_overtake_the_count_of_a_few_changes(self, count: int, waits: bool) -> None:
+    async def test_later_requests_cannot_overtake_the_count_of_a_few_changes(self, count, waits):
         tree = Tree.empty().update({MailRecord.key("ada", n): MailRecord("eve", 0, 1).encode() for n in range(count)})
         holdings, others = state_room.Holdings(), []
         loop = asyncio.get_running_loop()
@@ -405,7 +391,7 @@ class TestStateOfAgents:
         await holdings.update(lambda: tree)
         assert (bool(others), holdings.sizes[state_room.Data.MAIL, "eve"]) == (waits, state_size(tree))
 
-    async def test_without_rules_for_objects_an_agent_can_only_seal_transcripts(self, tmp_path: Path) -> None:
+    async def test_without_rules_for_objects_an_agent_can_only_seal_transcripts(self, tmp_path):
         ada = agent("ada")
         async with small_world(tmp_path) as node:
             actions = [
@@ -426,7 +412,7 @@ class TestStateOfAgents:
             assert offered == {"ada": [], "players": ["object.create", "object.update", "object.delete"]}
 
     @pytest.mark.quick
-    async def test_the_mail_of_an_agent_has_a_quota_that_clearing_frees(self, tmp_path: Path) -> None:
+    async def test_the_mail_of_an_agent_has_a_quota_that_clearing_frees(self, tmp_path):
         eve, ada = agent("eve"), agent("ada")
 
         def mail(sender: Any, count: int) -> list[ActionEnvelope]:
@@ -441,7 +427,7 @@ class TestStateOfAgents:
             assert await outcomes(node, "ada", clearing) == ["ok"] * 2
             assert await outcomes(node, "eve", mail(eve, 3)) == ["ok"] * 2 + ["agent_quota"]
 
-    async def test_with_rules_for_objects_an_agent_has_a_quota_that_deleting_frees(self, tmp_path: Path) -> None:
+    async def test_with_rules_for_objects_an_agent_has_a_quota_that_deleting_frees(self, tmp_path):
         (tmp_path / "boats.py").write_text(script('on("object.create")', "pass"))
         genesis = World(tmp_path / "boats.py")._chain.genesis
         parameters = dataclasses.replace(genesis.parameters, random_seed="", beat_ms=0, max_state_bytes=STATE_LIMIT)
@@ -469,9 +455,7 @@ class TestStateOfAgents:
             ('on_event("*")', "pass", False),
         ],
     )
-    def test_rules_use_objects_if_they_handle_or_read_them(
-        self, tmp_path: Path, decorator: str, body: str, is_used: bool
-    ) -> None:
+    def test_rules_use_objects_if_they_handle_or_read_them(self, tmp_path, decorator, body, is_used):
         (tmp_path / "boats.py").write_text(script(decorator, body))
         tree = World(tmp_path / "boats.py")._chain.state.tree
         assert uses_objects(tree, description_of(tree)) == is_used

@@ -1,12 +1,8 @@
 """``StalledReaderMonitor`` closes connections whose client reads nothing, and leaves slow clients connected."""
 
-from __future__ import annotations
-
 import asyncio
 import datetime
 import socket
-from collections.abc import Callable
-from pathlib import Path
 
 import pytest
 import uvloop
@@ -32,7 +28,7 @@ async def connect(url: URL) -> socket.socket:
     return client
 
 
-async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not() -> None:
+async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not():
     open_: set[str | None] = set()
 
     async def much(request: web.Request) -> web.StreamResponse:
@@ -66,9 +62,7 @@ async def test_stalled_reader_is_disconnected_and_a_slow_reader_is_not() -> None
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run], ids=["asyncio", "uvloop"])
 @pytest.mark.parametrize("has_tls", [False, True], ids=["plain", "tls"])
-def test_closed_connection_is_no_longer_tracked(
-    run: Callable[..., None], has_tls: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_closed_connection_is_no_longer_tracked(run, has_tls, tmp_path, monkeypatch):
     monkeypatch.setattr(limits, "STALL_POLL_SECONDS", 0.01)
     context = server_context(tmp_path, "127.0.0.1", datetime.datetime.now(datetime.UTC))[0] if has_tls else None
 

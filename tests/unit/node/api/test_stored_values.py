@@ -1,9 +1,6 @@
 """Stored values keep their types and their order on a node: through a restart, a snapshot, the API and both clients."""
 
-from __future__ import annotations
-
 import json
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -63,7 +60,7 @@ def as_javascript(value: Any) -> Any:
     return int(value) if isinstance(value, float) and value.is_integer() else value
 
 
-async def test_a_node_gives_the_results_of_plain_objects(tmp_path: Path) -> None:
+async def test_a_node_gives_the_results_of_plain_objects(tmp_path):
     model = Model(7)
     code, manifest = build_script("shelf.py", model.write_rules().encode())
     material = Material(

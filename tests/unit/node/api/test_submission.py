@@ -4,8 +4,6 @@ test_client_memory.py has the limits on memory for both, and backup/test_pruning
 test_python_client_order.py has a proxy that fails.
 """
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 

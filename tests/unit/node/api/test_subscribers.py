@@ -1,13 +1,10 @@
 """Indexed event search and live subscriptions return the same events as a full scan, at a lower cost."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import random
 import sqlite3
 from contextlib import closing
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,7 +21,7 @@ from tests.unit.node.api.test_history_queries import walk
 from tests.unit.node.api.test_server import Http, committed, http
 from tests.unit.node.ledger.test_retention import grow, opened
 from tests.unit.node.material import agent
-from tests.unit.node.running import PATIENCE, RunningNode
+from tests.unit.node.running import PATIENCE
 
 __all__ = ["http"]
 
@@ -66,7 +63,7 @@ def chain() -> Chain:
     return made
 
 
-async def test_indexed_search_matches_a_full_scan(tmp_path: Path, chain: Chain) -> None:
+async def test_indexed_search_matches_a_full_scan(tmp_path, chain):
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain, 30)
     check_all(ledger)
@@ -89,9 +86,7 @@ async def test_indexed_search_matches_a_full_scan(tmp_path: Path, chain: Chain) 
     ledger.close()
 
 
-async def test_blocks_without_a_matching_event_are_not_read(
-    tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_blocks_without_a_matching_event_are_not_read(tmp_path, chain, monkeypatch):
     ledger = opened(tmp_path, chain, keeps_history=True)
     await grow(ledger, chain)
     read = count_reads(ledger, monkeypatch)
@@ -112,7 +107,7 @@ def count_reads(ledger: Ledger, monkeypatch: pytest.MonkeyPatch) -> list[int]:
     return read
 
 
-def test_renderer_filters_module_events_by_their_emitted_kind() -> None:
+def test_renderer_filters_module_events_by_their_emitted_kind():
     def event(kind: str, cause: str, payload: dict[str, Any]) -> dict[str, Any]:
         return {"event_id": 1, "tick": 1, "caused_by": cause, "kind": kind, "payload": payload}
 
@@ -133,14 +128,14 @@ def test_renderer_filters_module_events_by_their_emitted_kind() -> None:
             assert (None if shown is None else json.loads(shown)) == wanted.block(block), wanted
 
 
-def test_slow_subscriber_gets_no_block_beyond_its_range() -> None:
+def test_slow_subscriber_gets_no_block_beyond_its_range():
     follower = subscribers.Subscriber(EventFilter(), 1, 2, try_retain=lambda _text: True)
     for height in (1, 2, 3):
         follower.deliver(height, BlockRenderer({"height": height, "outcomes": [], "events": []}))
     assert [height for height, _ in follower.queue] == [1, 2]
 
 
-def test_nothing_is_queued_for_an_agent_stream_that_is_blocked_on_sending() -> None:
+def test_nothing_is_queued_for_an_agent_stream_that_is_blocked_on_sending():
     follower = subscribers.Subscriber(EventFilter((), "ada"), 1, 9, try_retain=lambda _text: True)
     follower.is_sending = True
     moved = {"event_id": 1, "tick": 1, "caused_by": "", "kind": "agent.moved", "payload": {"agent_id": "ada"}}
@@ -149,7 +144,7 @@ def test_nothing_is_queued_for_an_agent_stream_that_is_blocked_on_sending() -> N
 
 
 class TestLiveStreams:
-    async def test_agent_stream_is_not_compressed(self, http: Http) -> None:
+    async def test_agent_stream_is_not_compressed(self, http):
         for query, encoding in (("", "gzip"), ("?agent=ada", None)):
             async with http.session.get(f"{http.url}/v1/events{query}", headers={"Accept-Encoding": "gzip"}) as answer:
                 assert answer.headers.get("Content-Encoding") == encoding
@@ -160,9 +155,7 @@ class TestLiveStreams:
         return [json.loads(line[6:]) for line in lines if line.startswith("data: ")]
 
     @pytest.mark.parametrize("most", [subscribers.MAX_QUEUED_BYTES, -1])
-    async def test_each_subscriber_gets_the_new_blocks_that_match_its_filter(
-        self, http: Http, monkeypatch: pytest.MonkeyPatch, most: int
-    ) -> None:
+    async def test_each_subscriber_gets_the_new_blocks_that_match_its_filter(self, http, monkeypatch, most):
         monkeypatch.setattr(subscribers, "MAX_QUEUED_BYTES", most)  # with -1, subscribers read from the ledger
         queries = ["", "&agent=ada", "&agent=bob", "&kind=agent.moved", "&kind=agent.*&agent=bob", "&kind=lake.*"]
         waiting = [asyncio.create_task(self.follow(http, f"from=2&to=5{query}")) for query in queries]
@@ -171,9 +164,7 @@ class TestLiveStreams:
         for query, blocks in zip(queries, await asyncio.gather(*waiting), strict=True):
             assert blocks == (await http.get(f"/v1/events?from=2&to=5{query}"))[1]["blocks"], query
 
-    async def test_block_is_read_once_and_wakes_only_matching_subscribers(
-        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_block_is_read_once_and_wakes_only_matching_subscribers(self, http, node, monkeypatch):
         read, woken = count_reads(node.node.ledger, monkeypatch), []
         monkeypatch.setattr(
             subscribers.Subscriber, "wake", lambda one: (woken.append(one.event_filter.agent), one.wakeup.set())
@@ -190,7 +181,7 @@ class TestLiveStreams:
         for answer in answers:
             answer.close()
 
-    async def test_client_receives_only_the_events_of_its_agent(self, http: Http) -> None:
+    async def test_client_receives_only_the_events_of_its_agent(self, http):
         await walk(http, 1)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         async with GatewayClient(http.url) as client:
@@ -198,9 +189,7 @@ class TestLiveStreams:
             block = await asyncio.wait_for(anext(client.events(1, wanted=EventFilter((), "bob"))), PATIENCE)
         assert (block["height"], [event["kind"] for event in block["events"]]) == (2, ["agent.registered"])
 
-    async def test_client_search_of_past_events_reads_only_matching_blocks(
-        self, http: Http, node: RunningNode, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_client_search_of_past_events_reads_only_matching_blocks(self, http, node, monkeypatch):
         await walk(http, 2)
         await committed(http, agent("bob").act("agent.register", {"position": [0, 0]}))
         await committed(http, agent("cleo").act("agent.register", {"position": [0, 0]}))

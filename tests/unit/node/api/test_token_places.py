@@ -1,7 +1,5 @@
 """The part of a refusal that names the Secret or the file of a token."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.access import Role
@@ -57,10 +55,10 @@ def describe(settings: dict, *, is_remote: bool = False) -> str:
         ({}, ""),
     ],
 )
-def test_the_accepted_tokens_with_the_role_are_named(settings: dict, expected: str) -> None:
+def test_the_accepted_tokens_with_the_role_are_named(settings, expected):
     assert describe(settings) == expected
 
 
-def test_a_client_behind_a_proxy_learns_no_path() -> None:
+def test_a_client_behind_a_proxy_learns_no_path():
     assert describe(LOCAL, is_remote=True) == ""
     assert describe(CLUSTER, is_remote=True) == describe(CLUSTER)

@@ -1,7 +1,5 @@
 """The TypeScript and JavaScript client, imported by programs that run in Node.js."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -12,7 +10,6 @@ from pathlib import Path
 import pytest
 from aiohttp import web
 from aiohttp.test_utils import TestServer
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client import keys
 from agentworld_client.agent import connect
@@ -25,7 +22,6 @@ from tests.readme import code_block
 from tests.unit.client.scripted import hang_up, scripted
 from tests.unit.core.membership.worlds import first_directory, signed
 from tests.unit.core.world.agents import signer
-from tests.unit.node.running import RunningNode
 
 ROOT = Path(__file__).parents[4]
 CLIENT = Path("clients/typescript")
@@ -52,7 +48,7 @@ def thrown_message(printed: str) -> str:
     return re.findall(r"^\w*Error(?: \[\w+\])?: (.*)", printed, re.MULTILINE)[0]
 
 
-async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_path: Path) -> None:
+async def test_documented_examples_run_against_a_node(node, tmp_path):
     headings = ("Create an agent", "Verify responses with proofs")
     programs = [code_block(heading, "js", page="docs/guides/typescript-agents.md") for heading in headings]
     assert code_block("Quick start", "js", page=f"{CLIENT}/README.md") == programs[0]
@@ -67,9 +63,7 @@ async def test_documented_examples_run_against_a_node(node: RunningNode, tmp_pat
         assert (await una.view())["active"]
 
 
-async def test_prover_refuses_a_gateway_with_another_genesis(
-    node: RunningNode, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_prover_refuses_a_gateway_with_another_genesis(node, tmp_path, text_snapshot):
     async with connect(node.url, key=signer("ada"), agent="ada") as ada:
         await ada.register()
     program = f"""
@@ -82,18 +76,14 @@ await new Prover("{"0" * 64}", "{node.url}").head();
 
 
 @pytest.mark.parametrize("gateway", ["", "localhost:8080"])
-async def test_invalid_gateway_address_fails_immediately(
-    tmp_path: Path, gateway: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_invalid_gateway_address_fails_immediately(tmp_path, gateway, text_snapshot):
     program = f'import {{ follow }} from "agent-world"; await follow({{ gateway: "{gateway}" }}).next();'
     status, printed = await run(tmp_path, program)
     assert status == 1
     assert thrown_message(printed) == text_snapshot
 
 
-async def test_python_and_javascript_read_each_others_key_files(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_python_and_javascript_read_each_others_key_files(tmp_path, text_snapshot):
     keys.save(signer("ada"), tmp_path / "ada.pem")
     program = f"""
 import {{ readFileSync, writeFileSync }} from "node:fs";
@@ -110,7 +100,7 @@ await readKey("no key");
     assert thrown_message(printed) == text_snapshot
 
 
-async def test_concurrent_actions_of_an_agent_are_committed_in_call_order(node: RunningNode, tmp_path: Path) -> None:
+async def test_concurrent_actions_of_an_agent_are_committed_in_call_order(node, tmp_path):
     program = f"""
 import {{ Agent, get, makeKey }} from "agent-world";
 const ivy = new Agent({{ gateway: "{node.url}", world: "aurora", id: "ivy", ...(await makeKey()) }});
@@ -126,9 +116,7 @@ console.log((await get("{node.url}/v1/state/object/diary")).value.data[0]);
     assert await run(tmp_path, program) == (0, "true\n39\n")
 
 
-async def test_a_refusal_has_a_code_and_an_action_with_unknown_outcome_is_committed_once(
-    node: RunningNode, tmp_path: Path
-) -> None:
+async def test_a_refusal_has_a_code_and_an_action_with_unknown_outcome_is_committed_once(node, tmp_path):
     async with scripted(hang_up) as broken:
         program = f"""{FAST_RETRIES}
 import {{ ActionNotTaken, Agent, makeKey }} from "agent-world";
@@ -143,7 +131,7 @@ console.log((await ivy.submit(action)).height, (await ivy.submit(action)).height
         assert await run(tmp_path, program) == (0, "true unauthorized\n1 1\n")
 
 
-async def test_large_integers_are_exact_in_responses_and_events(tmp_path: Path) -> None:
+async def test_large_integers_are_exact_in_responses_and_events(tmp_path):
     said = {"gold": 2**60 + 1, "silver": 7}
 
     async def events(_request: web.Request) -> web.Response:
@@ -170,7 +158,7 @@ for await (const {{ events }} of follow({{ gateway: "{gateway}", from: 1 }})) {{
     assert printed == (0, f'{read} {read} {{"gold":1152921504606846977,"silver":7}}\n')
 
 
-async def test_follow_yields_each_block_once_across_broken_streams(tmp_path: Path) -> None:
+async def test_follow_yields_each_block_once_across_broken_streams(tmp_path):
     async def stream(request: web.Request) -> web.StreamResponse:
         start = int(request.query["from"])
         response = web.StreamResponse(headers={"Content-Type": "text/event-stream"})
@@ -196,7 +184,7 @@ for await (const {{ height }} of follow({{ gateway: "{server.url}/", from: 5, ki
     assert [path for _, path, _ in server.requests] == [f"/v1/events?from={start}&kind=lake.*" for start in (5, 8)]
 
 
-async def test_retries_stop_after_five_minutes(tmp_path: Path) -> None:
+async def test_retries_stop_after_five_minutes(tmp_path):
     asked: list[str] = []
 
     async def busy(request: web.Request) -> web.Response:
@@ -211,7 +199,7 @@ async def test_retries_stop_after_five_minutes(tmp_path: Path) -> None:
     assert "is at height 5" in printed
 
 
-async def test_key_change_in_an_older_world_names_the_upgrade_and_stores_no_key(tmp_path: Path) -> None:
+async def test_key_change_in_an_older_world_names_the_upgrade_and_stores_no_key(tmp_path):
     async with scripted(web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 4})) as server:
         program = f"""
 import {{ connect }} from "agent-world";
@@ -222,7 +210,7 @@ await (await connect({{ gateway: "{server.url}/", keyFile: "{tmp_path}/keys/ivy.
     assert [(file.name, file.stat().st_mode & 0o777) for file in (tmp_path / "keys").iterdir()] == [("ivy.pem", 0o600)]
 
 
-async def test_an_agent_does_not_register_without_the_gateways_record_of_it(tmp_path: Path) -> None:
+async def test_an_agent_does_not_register_without_the_gateways_record_of_it(tmp_path):
     async def answer(request: web.Request) -> web.Response:
         if request.path == "/v1/player/world":
             return web.json_response({"world_id": "aurora", "agent_id": "ivy", "rules": 7})
@@ -237,7 +225,7 @@ await (await connect({{ gateway: "{server.url}/", keyFile: "{tmp_path}/keys/ivy.
     assert (status, "no such route" in printed, {method for method, _, _ in server.requests}) == (1, True, {"GET"})
 
 
-async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path: Path) -> None:
+async def test_example_server_proxies_only_api_requests_to_its_gateway(tmp_path):
     asked: list[tuple[str, str]] = []
 
     async def answer(request: web.Request) -> web.Response:
@@ -291,7 +279,7 @@ async def run_nodejs(program: Path) -> tuple[int | None, str]:
     return process.returncode, printed.decode()
 
 
-async def test_javascript_hashes_directories_like_python_for_any_protocol_version(tmp_path: Path) -> None:
+async def test_javascript_hashes_directories_like_python_for_any_protocol_version(tmp_path):
     for rules in (0, 3):
         directory = signed(dataclasses.replace(first_directory({"a": 1}), rules=rules, signatures=()), "gov")
         program = f"""
@@ -302,7 +290,7 @@ console.log(directoryHash({{ encoded: decode(unhex("{encode(directory).hex()}"))
         assert await run(tmp_path, program) == (0, f"{directory_hash(directory)}\n")
 
 
-async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path: Path) -> None:
+async def test_javascript_refuses_the_payloads_that_python_refuses(tmp_path):
     text, number = {"type": "string", "minLength": 1, "maxLength": 2}, {"type": "integer", "minimum": 0}
     fields = [
         *({}, text, number, {"type": "boolean"}, {"type": ["integer", "null"], "maximum": 2**60}, {"type": "object"}),

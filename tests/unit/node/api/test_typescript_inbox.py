@@ -1,7 +1,5 @@
 """The TypeScript client reads the messages that a full mailbox has dropped, and checks an agent's id."""
 
-from __future__ import annotations
-
 import pytest
 
 from tests.prerequisites import needs_nodejs

@@ -1,7 +1,5 @@
 """The TypeScript client waits out outages and late tokens, and neither loses, repeats nor reorders an action."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 import json
@@ -15,7 +13,6 @@ from tests.prerequisites import needs_nodejs
 from tests.socket_proxy import socket_proxy
 from tests.unit.node.api.test_typescript_client import FAST_RETRIES, run
 from tests.unit.node.api.test_typescript_socket import NO_BACKOFF, PRELUDE, executed_messages
-from tests.unit.node.running import RunningNode
 
 pytestmark = [pytest.mark.real_time, needs_nodejs]
 
@@ -44,9 +41,7 @@ async def succeeds(folder: Path, program: str) -> None:
     ],
     ids=["before forwarding", "after forwarding", "both routes", "refused messages"],
 )
-async def test_actions_pass_a_failing_proxy_once_and_in_order(
-    node: RunningNode, tmp_path: Path, faults: dict[str, list[str | None]]
-) -> None:
+async def test_actions_pass_a_failing_proxy_once_and_in_order(node, tmp_path, faults):
     cycles = {stage: itertools.cycle(kinds) for stage, kinds in faults.items()}
     async with socket_proxy(node.node.http_port, lambda stage, _: next(cycles.get(stage, iter(())), None)) as proxy:
         program = f'const gateway = "{proxy.url}"; {FAST_RETRIES} {NO_BACKOFF} {PRELUDE} await write(40);'
@@ -55,7 +50,7 @@ async def test_actions_pass_a_failing_proxy_once_and_in_order(
     assert proxy.seen["action"] <= 41, "no action is sent on a second socket"
 
 
-async def test_malformed_action_and_size_limit_do_not_fail_a_whole_batch(node: RunningNode, tmp_path: Path) -> None:
+async def test_malformed_action_and_size_limit_do_not_fail_a_whole_batch(node, tmp_path):
     program = f"""const gateway = "{node.url}"; delete process.getBuiltinModule; {PRELUDE}
 const realFetch = fetch;
 globalThis.fetch = async (url, options) =>
@@ -71,7 +66,7 @@ await Promise.all([
     assert await executed_messages(node) == list(range(12))
 
 
-async def test_every_kind_of_request_waits_out_an_outage(node: RunningNode, tmp_path: Path) -> None:
+async def test_every_kind_of_request_waits_out_an_outage(node, tmp_path):
     program = f"""{FAST_RETRIES}
 import {{ connect, follow, get, Prover }} from "agent-world";
 const [gateway, realFetch] = ["{node.url}", fetch];
@@ -91,7 +86,7 @@ for (const stream of [ivy.events({{ from: 1 }}), follow({{ gateway, from: 1 }})]
     await succeeds(tmp_path, program)
 
 
-async def test_waiting_actions_fail_together_after_a_long_outage_or_a_withdrawal(tmp_path: Path) -> None:
+async def test_waiting_actions_fail_together_after_a_long_outage_or_a_withdrawal(tmp_path):
     program = """
 delete process.getBuiltinModule;
 const ivy = new Agent({ gateway, world: "aurora", id: "ivy", token: "old", ...(await makeKey()) });
@@ -108,7 +103,7 @@ for (const [respond, type] of [[() => new Response("", { status: 503 }), Outcome
     await succeeds(tmp_path, MOCKED + program)
 
 
-async def test_action_is_not_signed_again_while_the_original_may_be_executed(tmp_path: Path) -> None:
+async def test_action_is_not_signed_again_while_the_original_may_be_executed(tmp_path):
     program = """
 delete process.getBuiltinModule;
 const ivy = new Agent({ gateway, world: "aurora", id: "ivy", ...(await makeKey()) });
@@ -134,7 +129,7 @@ for (const [answers, ahead, expected] of [
     await succeeds(tmp_path, MOCKED + program)
 
 
-async def test_refusal_has_its_reason(tmp_path: Path) -> None:
+async def test_refusal_has_its_reason(tmp_path):
     program = """
 delete process.getBuiltinModule;
 const ivy = new Agent({ gateway, world: "aurora", id: "ivy", ...(await makeKey()) });
@@ -145,7 +140,7 @@ await assert.rejects(ivy.submit(await ivy.sign("agent.leave", {})), error);
     await succeeds(tmp_path, MOCKED + program)
 
 
-async def test_late_token_is_awaited_and_a_withdrawn_one_is_final(tmp_path: Path) -> None:
+async def test_late_token_is_awaited_and_a_withdrawn_one_is_final(tmp_path):
     program = """
 let [valid, requests] = ["old", 0];
 globalThis.fetch = async (_, { headers }) =>
@@ -162,7 +157,7 @@ assert.equal(requests, 5);
     await succeeds(tmp_path, MOCKED + program)
 
 
-async def test_share_link_gets_the_token_of_the_environment_only_if_it_names_its_audience(tmp_path: Path) -> None:
+async def test_share_link_gets_the_token_of_the_environment_only_if_it_names_its_audience(tmp_path):
     plain = f"http://127.0.0.1:1/invite/secret.{'A' * 43}"
     link = add_audiences(plain, ["zürich", "town"])
     one, several, other, none = (

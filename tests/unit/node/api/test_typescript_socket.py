@@ -1,7 +1,5 @@
 """The TypeScript client submits over a WebSocket, and keeps its guarantees when a proxy breaks that socket."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 from collections.abc import AsyncIterator
@@ -11,7 +9,7 @@ import pytest
 
 from tests.prerequisites import needs_nodejs
 from tests.unit.node.api.test_typescript_client import run
-from tests.unit.node.running import MemoryWorld, RunningNode
+from tests.unit.node.running import RunningNode
 
 pytestmark = [pytest.mark.real_time, needs_nodejs]
 
@@ -97,7 +95,7 @@ async def executed_messages(node: RunningNode) -> list[int]:
         return [int(entry["value"]["body"].split()[0]) for entry in await client.state_entries("mail/")]
 
 
-async def test_all_actions_share_one_socket_and_the_program_exits(node: RunningNode, tmp_path: Path) -> None:
+async def test_all_actions_share_one_socket_and_the_program_exits(node, tmp_path):
     program = """
 await write(40, (n) => n * 20);
 await Promise.all(Array.from({ length: 300 }, (_, n) => ivy.act("agent.move", { to: [n, 0] })));
@@ -114,14 +112,14 @@ await assert.rejects(stranger.act("agent.leave", {}), { code: "unauthorized", me
 
 
 @pytest.mark.parametrize("fault", ["no route", "drop", "hang", "silent"])
-async def test_agent_uses_http_for_a_while_after_a_socket_fails(node: RunningNode, tmp_path: Path, fault: str) -> None:
+async def test_agent_uses_http_for_a_while_after_a_socket_fails(node, tmp_path, fault):
     delay_ms = 500 if fault in ("hang", "silent") else 600_000
     proxy = await run_agent(node, tmp_path, "await write(10);", fault, setup=ENDLESS_BACKOFF, delay_ms=delay_ms)
     assert proxy.sockets == 1
     assert await executed_messages(node) == list(range(10))
 
 
-async def test_agent_reconnects_without_losing_or_repeating_an_action(node: RunningNode, tmp_path: Path) -> None:
+async def test_agent_reconnects_without_losing_or_repeating_an_action(node, tmp_path):
     program = """
 await write(20);
 globalThis.fetch = () => assert.fail("the agent must have returned to a socket");
@@ -135,16 +133,14 @@ await ivy.act("agent.move", { to: [1, 1] });
 @pytest.mark.parametrize(
     "limit", [{"rate_limit_per_second": 50, "rate_limit_burst": 5}, {"mempool_max_per_actor": 3}], ids=["rate", "pool"]
 )
-async def test_no_action_overtakes_one_that_is_refused_for_a_limit(
-    alone: MemoryWorld, tmp_path: Path, limit: dict[str, int]
-) -> None:
+async def test_no_action_overtakes_one_that_is_refused_for_a_limit(alone, tmp_path, limit):
     (node,) = await alone.start("v0", **limit)
     proxy = await run_agent(node, tmp_path, "await write(20);", setup=NO_BACKOFF)
     assert proxy.sockets > 0
     assert await executed_messages(node) == list(range(20))
 
 
-async def test_no_action_overtakes_one_that_a_gateway_has_accepted_and_lost(node: RunningNode, tmp_path: Path) -> None:
+async def test_no_action_overtakes_one_that_a_gateway_has_accepted_and_lost(node, tmp_path):
     program = """
 const realFetch = fetch;
 let calls = 0;
@@ -161,7 +157,7 @@ await write(5);
     assert await executed_messages(node) == list(range(5))
 
 
-async def test_nonces_are_consecutive_until_the_agent_is_idle(node: RunningNode, tmp_path: Path) -> None:
+async def test_nonces_are_consecutive_until_the_agent_is_idle(node, tmp_path):
     program = """
 let now = Date.now() + 1;
 Date.now = () => ++now;
@@ -174,7 +170,7 @@ for (const start of [now, now + 1000]) {
     await run_agent(node, tmp_path, program)
 
 
-async def test_renewed_token_gets_a_new_socket(node: RunningNode, tmp_path: Path) -> None:
+async def test_renewed_token_gets_a_new_socket(node, tmp_path):
     program = """
 let calls = 0;
 ivy.credentials.token = () => `token-${Math.floor(calls++ / 5)}`;
@@ -185,7 +181,7 @@ await write(10);
     assert await executed_messages(node) == list(range(10))
 
 
-async def test_objects_of_one_agent_keep_only_one_socket_open(node: RunningNode, tmp_path: Path) -> None:
+async def test_objects_of_one_agent_keep_only_one_socket_open(node, tmp_path):
     setup = """
 const [http, sockets] = [process.getBuiltinModule("http"), []];
 const { request } = http;
@@ -198,7 +194,7 @@ assert.deepEqual(sockets.map((socket) => socket.destroyed), [true, true, true, f
     await run_agent(node, tmp_path, program, setup=setup)
 
 
-async def test_unusable_action_gets_the_error_of_http(node: RunningNode, tmp_path: Path) -> None:
+async def test_unusable_action_gets_the_error_of_http(node, tmp_path):
     program = """
 const overHttp = (action) => fetch(`${gateway}/v1/actions`, {
   method: "POST", headers: { "Content-Type": "application/cbor" }, body: action.bytes,

@@ -1,7 +1,5 @@
 """The segment format is fixed, and a damaged segment gets an error that names it."""
 
-from __future__ import annotations
-
 import dataclasses
 import gzip
 import tracemalloc
@@ -42,21 +40,21 @@ DAMAGED = {
 }
 
 
-def test_the_documented_format_is_read_and_written() -> None:
+def test_the_documented_format_is_read_and_written():
     blocks = decode_segment(VALID, NAME)
     assert blocks[0].blobs[content_id(b"events")] == b"events"
     assert gzip.decompress(encode_segment(blocks)) == START + ONE + TWO
 
 
 @pytest.mark.parametrize("cause", DAMAGED)
-def test_damage_is_reported_with_the_name_of_the_segment(cause: str) -> None:
+def test_damage_is_reported_with_the_name_of_the_segment(cause):
     with pytest.raises(DamagedObject, match=cause) as caught:
         decode_segment(DAMAGED[cause], NAME)
     assert caught.value.field == NAME.relative_path
 
 
 @pytest.mark.parametrize("size", [MAX_SEGMENT_BYTES // 2, 8 * MAX_SEGMENT_BYTES], ids=["empty blobs", "large"])
-def test_an_oversized_segment_is_refused_within_bounded_memory(size: int) -> None:
+def test_an_oversized_segment_is_refused_within_bounded_memory(size):
     data = gzip.compress(START + b"\xff" * 4 + bytes(size), 1)
     tracemalloc.start()
     try:
@@ -67,7 +65,7 @@ def test_an_oversized_segment_is_refused_within_bounded_memory(size: int) -> Non
         tracemalloc.stop()
 
 
-def test_only_exact_names_in_the_right_folder_are_segments() -> None:
+def test_only_exact_names_in_the_right_folder_are_segments():
     block_id = "ab" * 32
     path = f"g/segments/000/001/000/000000256001-000000256030-{block_id}.gz"
     impossible = [SegmentName(*heights, block_id).path("g") for heights in ((0, 0), (5, 4), (250, 257))]

@@ -149,14 +149,14 @@ async def backed_up(site: Site) -> Site:
 
 
 @pytest.mark.parametrize("roles", [("gateway",), ("storage",), ("executor",)])
-async def test_every_kind_of_node_reports_the_revision(alone: MemoryWorld, roles: tuple[str, ...]) -> None:
+async def test_every_kind_of_node_reports_the_revision(alone, roles):
     alone.material.write_settings({"revision": "first"})
     (running,) = await alone.start("g0", roles=roles)
     async with running.client() as client:
         assert (await client.status())["settings_revision"] == "first"
 
 
-async def test_rejected_settings_leave_the_former_revision(site: Site) -> None:
+async def test_rejected_settings_leave_the_former_revision(site):
     await site.configure(None)
     for invalid in ({"reached": "high"}, {"renewal": {"height": 1, "directory": "YWJj"}}):
         site.world.material.write_settings({"revision": "rejected", **invalid})
@@ -165,7 +165,7 @@ async def test_rejected_settings_leave_the_former_revision(site: Site) -> None:
 
 
 @pytest.mark.parametrize("spec", [OTHER, None])
-async def test_nothing_is_known_about_the_bucket_after_a_change(backed_up: Site, spec: ObjectStoreSpec | None) -> None:
+async def test_nothing_is_known_about_the_bucket_after_a_change(backed_up, spec):
     if spec:
         backed_up.first.error = "status code: 404"
         await eventually(lambda: backed_up.status().bucket_problem)
@@ -175,9 +175,7 @@ async def test_nothing_is_known_about_the_bucket_after_a_change(backed_up: Site,
 
 
 @pytest.mark.parametrize("error", ["", "status code: 500"])
-async def test_a_request_to_the_former_bucket_that_ends_after_the_change_does_not_count(
-    backed_up: Site, error: str
-) -> None:
+async def test_a_request_to_the_former_bucket_that_ends_after_the_change_does_not_count(backed_up, error):
     site = backed_up
     await site.first.hold()
     await grow(site.world, "v0", HEIGHT + 1)
@@ -197,9 +195,7 @@ async def test_a_request_to_the_former_bucket_that_ends_after_the_change_does_no
 
 
 @pytest.mark.parametrize("between", [OTHER, None])
-async def test_a_bucket_that_is_configured_again_is_checked_again(
-    backed_up: Site, between: ObjectStoreSpec | None
-) -> None:
+async def test_a_bucket_that_is_configured_again_is_checked_again(backed_up, between):
     site, objects = backed_up, backed_up.first.objects
     await site.first.hold()
     await site.configure(between)
@@ -213,7 +209,7 @@ async def test_a_bucket_that_is_configured_again_is_checked_again(
     assert str(site.node.ledger.block_hash(HEIGHT)) in paths
 
 
-async def test_damage_belongs_to_its_bucket_even_after_a_restart(backed_up: Site) -> None:
+async def test_damage_belongs_to_its_bucket_even_after_a_restart(backed_up):
     site, genesis_hash = backed_up, backed_up.node.ledger.genesis_hash
     site.first.refused_name = f"{genesis_hash}/blobs/{genesis_hash}.gz"
     site.first.objects.put(site.first.refused_name, b"")
@@ -231,7 +227,7 @@ async def test_damage_belongs_to_its_bucket_even_after_a_restart(backed_up: Site
     assert site.status().bucket_damaged
 
 
-async def test_pruned_blocks_count_as_missing_until_they_are_found_in_the_new_bucket(backed_up: Site) -> None:
+async def test_pruned_blocks_count_as_missing_until_they_are_found_in_the_new_bucket(backed_up):
     site = backed_up
     await site.configure(SPEC, prune=True)
     await grow(site.world, "v0", 7)
@@ -249,7 +245,7 @@ async def test_pruned_blocks_count_as_missing_until_they_are_found_in_the_new_bu
     await eventually(lambda: not site.status().storage_missing, what="the check of the first bucket")
 
 
-async def test_a_new_key_backup_counts_only_after_its_upload(backed_up: Site) -> None:
+async def test_a_new_key_backup_counts_only_after_its_upload(backed_up):
     site = backed_up
     await eventually(lambda: site.status().is_holder)
     site.first.is_open.clear()
@@ -265,7 +261,7 @@ async def test_a_new_key_backup_counts_only_after_its_upload(backed_up: Site) ->
     assert any(NEW_KEYS.name in item["path"] for item in site.first.objects.list().collect())
 
 
-async def test_other_credentials_keep_the_time_of_the_last_complete_backup(backed_up: Site) -> None:
+async def test_other_credentials_keep_the_time_of_the_last_complete_backup(backed_up):
     await eventually(lambda: backed_up.status().bucket_complete_ms)
     await backed_up.configure(dataclasses.replace(SPEC, secret_ref=SecretName(name="missing")))
     await eventually(lambda: backed_up.status().bucket_problem)
@@ -274,9 +270,7 @@ async def test_other_credentials_keep_the_time_of_the_last_complete_backup(backe
 
 
 @pytest.mark.parametrize("prune", [False, True])
-async def test_credentials_that_reach_a_pod_after_the_settings_cause_no_warning(
-    site: Site, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, *, prune: bool
-) -> None:
+async def test_credentials_that_reach_a_pod_after_the_settings_cause_no_warning(site, monkeypatch, caplog, *, prune):
     monkeypatch.setattr(uploader, "MAX_LAG_SECONDS", 1.0)
     await site.configure(SPEC, prune=prune, place=POD, instance=Instance(id="a" * 32))
     late_at = time.monotonic() + 2.2  # the blocks would have missed their recovery point by then
@@ -296,9 +290,7 @@ async def test_credentials_that_reach_a_pod_after_the_settings_cause_no_warning(
 
 
 @pytest.mark.parametrize("entries", [0, 1])
-async def test_credentials_that_never_reach_a_pod_are_reported(
-    site: Site, monkeypatch: pytest.MonkeyPatch, entries: int
-) -> None:
+async def test_credentials_that_never_reach_a_pod_are_reported(site, monkeypatch, entries):
     monkeypatch.setattr(reader, "MOUNT_SECONDS", 0.2)
     for entry in SPEC.secrets[:entries]:
         (site.folder / entry.file_name).write_text("x")
@@ -307,15 +299,13 @@ async def test_credentials_that_never_reach_a_pod_are_reported(
 
 
 @pytest.mark.parametrize(("spec", "place"), [(dataclasses.replace(SPEC, secret_ref=None), POD), (SPEC, Place())])
-async def test_credentials_that_no_kubelet_will_deliver_are_reported_at_once(
-    site: Site, spec: ObjectStoreSpec, place: Place
-) -> None:
+async def test_credentials_that_no_kubelet_will_deliver_are_reported_at_once(site, spec, place):
     await site.configure(spec, place=place)
     assert not site.node.bucket.awaits_credentials
     assert "no usable credentials" in await eventually(lambda: site.status().bucket_problem)
 
 
-async def test_credentials_that_disappear_from_a_pod_are_reported_at_once(site: Site) -> None:
+async def test_credentials_that_disappear_from_a_pod_are_reported_at_once(site):
     write_key(site.folder)
     await site.configure(SPEC, place=POD)
     await site.complete()

@@ -1,7 +1,5 @@
 """The hash index finds the block of any pruned blob with few requests, and rebuilds its own tables."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.bucket.layout import PAGE_ROWS, Row, encode_page, verified_page_name
@@ -48,7 +46,7 @@ async def index_pages(store: DictStore, pages: range) -> HashIndex:
 
 
 @pytest.mark.parametrize("pages", [1, 2, 16, 17, 256, 257, 4096, 123_456])
-def test_few_tables_cover_each_page_once(pages: int) -> None:
+def test_few_tables_cover_each_page_once(pages):
     tables = list(tables_for(UNKNOWN, pages))
     assert [table.first_page + table.pages for table in tables] + [0] == [pages] + [item.first_page for item in tables]
     assert len(tables) <= 16 * len(f"{pages:x}")
@@ -56,7 +54,7 @@ def test_few_tables_cover_each_page_once(pages: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("old_pages", [0, 21])
-async def test_every_blob_is_found_and_a_second_node_writes_nothing(old_pages: int) -> None:
+async def test_every_blob_is_found_and_a_second_node_writes_nothing(old_pages):
     store, pages = DictStore(), range(old_pages, 275)
     for page in range(old_pages):
         rows = [Row(UNKNOWN, UNKNOWN)] * PAGE_ROWS
@@ -71,7 +69,7 @@ async def test_every_blob_is_found_and_a_second_node_writes_nothing(old_pages: i
 
 
 @pytest.mark.parametrize("size", [0, 4, 20, MAX_TABLE_BYTES + 1])
-async def test_a_damaged_table_is_reported_and_rebuilt(size: int) -> None:
+async def test_a_damaged_table_is_reported_and_rebuilt(size):
     store, table = DictStore(), Table(0, blob_on(3)[0])
     index = await index_pages(store, range(18))
     before = dict(store.objects)

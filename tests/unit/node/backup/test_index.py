@@ -1,13 +1,10 @@
 """The bucket's index pages list its blocks, and no node overwrites the entries of another node."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from obstore.store import MemoryStore
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket import layout, page_reader
 from agentworld_client.bucket import source as bucket_source
@@ -64,7 +61,7 @@ async def noted(store: ObjectStore) -> int:
     return sum(map(len, pages))
 
 
-async def test_a_lagging_node_does_not_shorten_the_index(store: ObjectStore) -> None:
+async def test_a_lagging_node_does_not_shorten_the_index(store):
     await node(store, 10).append_through(10)
     behind = node(store, 7)
     await behind.load()
@@ -72,7 +69,7 @@ async def test_a_lagging_node_does_not_shorten_the_index(store: ObjectStore) -> 
     assert (behind.height, behind.tip, await noted(store)) == (7, 10, 10)
 
 
-async def test_a_page_overwritten_by_a_concurrent_write_is_written_again(store: ObjectStore) -> None:
+async def test_a_page_overwritten_by_a_concurrent_write_is_written_again(store):
     await node(store, 6).append_through(6)
     name, put = page_name(GENESIS, 6), store.put
     older = await store.get(name)
@@ -90,7 +87,7 @@ async def test_a_page_overwritten_by_a_concurrent_write_is_written_again(store: 
 
 
 @pytest.mark.parametrize(("first", "height"), [(10, 11), (8, 14), (9, 9), (2, 22)])
-async def test_a_node_without_old_blocks_appends_new_ones(store: ObjectStore, first: int, height: int) -> None:
+async def test_a_node_without_old_blocks_appends_new_ones(store, first, height):
     await node(store, 10).append_through(10)
     index = node(store, height, first=first)
     await index.load()
@@ -102,14 +99,14 @@ async def test_a_node_without_old_blocks_appends_new_ones(store: ObjectStore, fi
 
 
 @pytest.mark.parametrize("there", [0, 10])
-async def test_blocks_are_not_appended_after_a_gap(store: ObjectStore, there: int) -> None:
+async def test_blocks_are_not_appended_after_a_gap(store, there):
     await node(store, there).append_through(there)
     index = node(store, 14, first=11)
     await index.load()
     assert (index.can_append, index.height) == (False, there)
 
 
-async def test_a_deleted_page_is_treated_as_a_gap(store: ObjectStore) -> None:
+async def test_a_deleted_page_is_treated_as_a_gap(store):
     await node(store, 10).append_through(10)
     index = node(store, 14, first=10)
     await index.load()
@@ -119,9 +116,7 @@ async def test_a_deleted_page_is_treated_as_a_gap(store: ObjectStore) -> None:
 
 
 @pytest.mark.parametrize("height", [3, 9, 14])
-async def test_a_divergent_history_is_rejected(
-    store: ObjectStore, height: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_divergent_history_is_rejected(store, height, text_snapshot):
     await node(store, 10).append_through(10)
     with pytest.raises(DivergentHistory) as caught:
         await node(store, height, history="other").load()
@@ -129,7 +124,7 @@ async def test_a_divergent_history_is_rejected(
     assert await noted(store) == 10
 
 
-async def test_has_keys_is_true_after_the_key_backup_is_uploaded(store: ObjectStore) -> None:
+async def test_has_keys_is_true_after_the_key_backup_is_uploaded(store):
     index = node(store, 1, sealed=SealedKeys(name="1-ab", data="YWJj"))
     assert not index.has_keys
     await index.upload_documents()
@@ -137,9 +132,7 @@ async def test_has_keys_is_true_after_the_key_backup_is_uploaded(store: ObjectSt
     assert await store.get(f"{GENESIS}/keys/1-ab.age") == b"abc"
 
 
-async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(
-    store: ObjectStore, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(store, text_snapshot):
     with pytest.raises(NotFound) as caught:
         await find_genesis(store)
     assert str(caught.value) == text_snapshot
@@ -154,7 +147,7 @@ async def test_find_genesis_needs_a_hash_if_the_bucket_has_several_worlds(
     assert await find_genesis(store, "cd" * 32) == "cd" * 32
 
 
-async def test_an_empty_page_is_reported_by_name(store: ObjectStore, text_snapshot: SnapshotAssertion) -> None:
+async def test_an_empty_page_is_reported_by_name(store, text_snapshot):
     await store.put(page_name(GENESIS, 1), b"")
     with pytest.raises(InvalidField) as caught:
         await BucketSource(store, GENESIS).tip()
@@ -162,7 +155,7 @@ async def test_an_empty_page_is_reported_by_name(store: ObjectStore, text_snapsh
     assert str(caught.value) == text_snapshot
 
 
-async def test_oversized_objects_are_rejected(store: ObjectStore, text_snapshot: SnapshotAssertion) -> None:
+async def test_oversized_objects_are_rejected(store, text_snapshot):
     source = BucketSource(store, GENESIS)
     large = "ef" * 32
     await store.put(f"ef/{large}", b"x" * (DEFAULT_LIMIT + 1))
@@ -181,9 +174,7 @@ async def test_oversized_objects_are_rejected(store: ObjectStore, text_snapshot:
     assert "directories/000002" in caught.value.field
 
 
-async def test_the_total_size_of_key_backups_and_revocations_is_limited(
-    store: ObjectStore, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_the_total_size_of_key_backups_and_revocations_is_limited(store, monkeypatch, text_snapshot):
     monkeypatch.setattr(bucket_source, "MAX_DOCUMENTS_BYTES", 1000)
     source = BucketSource(store, GENESIS)
     for number in range(20):
@@ -208,7 +199,7 @@ async def test_the_total_size_of_key_backups_and_revocations_is_limited(
         "old/owner_a_ab_1_1_1",
     ],
 )
-async def test_copies_and_metadata_in_a_bucket_are_ignored(store: ObjectStore, name: str) -> None:
+async def test_copies_and_metadata_in_a_bucket_are_ignored(store, name):
     for folder in ("blocks", "keys", "directories", "revocations", "owners"):
         await store.put(f"{GENESIS}/{folder}/{name}", b"not ours")
     source = bucket_source.BucketSource(store, GENESIS)
@@ -218,7 +209,7 @@ async def test_copies_and_metadata_in_a_bucket_are_ignored(store: ObjectStore, n
 
 
 @pytest.mark.parametrize("name", ["README.txt", "layers/1"])
-async def test_a_foreign_folder_that_is_named_by_a_hash_is_no_second_world(store: ObjectStore, name: str) -> None:
+async def test_a_foreign_folder_that_is_named_by_a_hash_is_no_second_world(store, name):
     await node(store, 1).append_through(1)
     await store.put(f"{'cd' * 32}/{name}", b"not ours")
     assert await find_genesis(store) == GENESIS

@@ -7,7 +7,6 @@ from agentworld_node.backup.scan import BucketScanner
 from tests.unit.core.membership.worlds import statement
 from tests.unit.node.backup import test_segments
 from tests.unit.node.backup.test_scan import damage, fill
-from tests.unit.node.backup.test_segments import Bucket
 from tests.unit.node.backup.test_uploader import SPEC
 
 pytestmark = pytest.mark.real_time
@@ -15,7 +14,7 @@ pytestmark = pytest.mark.real_time
 bucket, ledgers = test_segments.bucket, test_segments.ledgers
 
 
-async def test_scans_read_the_documents_in_turn_and_repair_all(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_scans_read_the_documents_in_turn_and_repair_all(bucket, monkeypatch):
     monkeypatch.setattr(read_back, "DOCUMENTS_PER_SCAN", 6)
     node = await fill(bucket)
     for number in range(24):

@@ -1,7 +1,5 @@
 """The object store client explains each bucket error in one sentence, and never reveals the credentials."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import datetime
@@ -20,7 +18,6 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.object_store import OverwriteRefused, open_store, secrets_from_directory
 from agentworld_core.errors import NotAvailable, TooLarge
@@ -108,23 +105,19 @@ async def problem(spec: ObjectStoreSpec, secrets: Path) -> str:
         pytest.param(lambda: web.Response(text="<html>hello</html>"), id="html"),
     ],
 )
-async def test_s3_errors_are_explained_with_a_remedy(
-    store: Store, secrets: Path, answer: Callable[[], web.Response], text_snapshot: SnapshotAssertion
-) -> None:
+async def test_s3_errors_are_explained_with_a_remedy(store, secrets, answer, text_snapshot):
     store.answer = answer
     assert await problem(spec(store.url), secrets) == text_snapshot
 
 
-async def test_the_quota_of_garage_is_not_reported_as_denied_access(store: Store, secrets: Path) -> None:
+async def test_the_quota_of_garage_is_not_reported_as_denied_access(store, secrets):
     text = "<Error><Code>AccessDenied</Code><Message>Forbidden: Bucket size quota is reached</Message></Error>"
     store.answer = lambda: web.Response(status=403, text=text)
     assert "is full" in await problem(spec(store.url), secrets)
 
 
 @pytest.mark.parametrize("status", [403, 409, 412])
-async def test_a_refused_upload_succeeds_only_if_the_bucket_has_its_content(
-    store: Store, secrets: Path, status: int
-) -> None:
+async def test_a_refused_upload_succeeds_only_if_the_bucket_has_its_content(store, secrets, status):
     def answer() -> web.Response:
         if store.requests[-1].method == "PUT":
             return refusal(status, "Refused")()
@@ -141,16 +134,14 @@ async def test_a_refused_upload_succeeds_only_if_the_bucket_has_its_content(
     assert f"({status} Refused)" in await problem(spec(store.url), secrets)
 
 
-async def test_a_session_token_is_sent_with_the_key(store: Store, secrets: Path) -> None:
+async def test_a_session_token_is_sent_with_the_key(store, secrets):
     store.answer = lambda: web.Response(headers={"ETag": "x"})
     with open_store(spec(store.url), secrets_from_directory(secrets), "aurora", session_token=KEY_ID) as bucket:
         await bucket.put("ab/abcd", b"data")
     assert store.requests[0].headers["X-Amz-Security-Token"] == KEY_ID
 
 
-async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
-    store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_uploads_send_checksums_to_a_bucket_with_object_lock(store, secrets, monkeypatch):
     monkeypatch.setattr("agentworld_node.backup.index.writes_segments", lambda _ledger: False)
     wants = "Content-MD5 OR x-amz-checksum- HTTP header is required for Put Object requests with Object Lock parameters"
     blob_id, taken = "ab" * 32, dict[str, bytes]()
@@ -198,16 +189,12 @@ async def test_uploads_send_checksums_to_a_bucket_with_object_lock(
     assert last == page
 
 
-async def test_an_unreachable_endpoint_is_reported(
-    secrets: Path, unused_tcp_port: int, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_an_unreachable_endpoint_is_reported(secrets, unused_tcp_port, text_snapshot):
     away = spec(f"http://127.0.0.1:{unused_tcp_port}")
     assert await problem(away, secrets) == text_snapshot
 
 
-async def test_an_untrusted_certificate_is_reported(
-    secrets: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_an_untrusted_certificate_is_reported(secrets, tmp_path, text_snapshot):
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name([])
     now = datetime.datetime.now(datetime.UTC)
     unsigned = x509.CertificateBuilder(name, name, key.public_key(), 1, now, now + datetime.timedelta(days=1))
@@ -226,13 +213,11 @@ async def test_an_untrusted_certificate_is_reported(
     assert says == text_snapshot
 
 
-async def test_a_port_without_tls_is_reported_as_a_tls_error(store: Store, secrets: Path) -> None:
+async def test_a_port_without_tls_is_reported_as_a_tls_error(store, secrets):
     assert "failed the TLS handshake" in await problem(spec(store.url.replace("http:", "https:")), secrets)
 
 
-async def test_aws_environment_variables_do_not_override_the_manifest(
-    store: Store, secrets: Path, monkeypatch: pytest.MonkeyPatch, unused_tcp_port: int
-) -> None:
+async def test_aws_environment_variables_do_not_override_the_manifest(store, secrets, monkeypatch, unused_tcp_port):
     monkeypatch.setenv("AWS_ENDPOINT_URL_S3", f"http://127.0.0.1:{unused_tcp_port}")
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
     monkeypatch.setenv("AWS_SESSION_TOKEN", "another")
@@ -248,9 +233,7 @@ async def test_aws_environment_variables_do_not_override_the_manifest(
     assert "X-Amz-Security-Token" not in put.headers
 
 
-async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(
-    store: Store, secrets: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(store, secrets, text_snapshot):
     store.answer = lambda: web.Response(headers={"ETag": "x"})
     key_id = secrets / "s3_accessKeyId"
 
@@ -270,9 +253,7 @@ async def test_rotated_credentials_are_used_before_the_old_ones_are_rejected(
     assert str(caught.value) == text_snapshot
 
 
-async def test_no_request_is_sent_without_credentials(
-    store: Store, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_no_request_is_sent_without_credentials(store, tmp_path, text_snapshot):
     says = await problem(ObjectStoreSpec(bucket="worlds", endpoint=store.url), tmp_path)
     assert all(name in says for name in ("accessKeyId", "secretAccessKey", "secretRef"))
     assert says == text_snapshot
@@ -280,7 +261,7 @@ async def test_no_request_is_sent_without_credentials(
     assert store.requests == []
 
 
-def test_virtual_hosted_style_puts_the_bucket_in_the_host_name() -> None:
+def test_virtual_hosted_style_puts_the_bucket_in_the_host_name():
     assert ObjectStoreSpec(bucket="worlds").url == "https://s3.us-east-1.amazonaws.com"
     assert spec("https://oss.example.com/", path_style=False).url == "https://worlds.oss.example.com"
 
@@ -300,18 +281,18 @@ def test_virtual_hosted_style_puts_the_bucket_in_the_host_name() -> None:
         ("http://127.0.0.1:9000", "us-east-1"),
     ],
 )
-def test_the_signing_region_defaults_to_the_region_in_the_endpoint(endpoint: str, region: str) -> None:
+def test_the_signing_region_defaults_to_the_region_in_the_endpoint(endpoint, region):
     assert spec(endpoint).signing_region == region
     assert spec(endpoint, region="own").signing_region == "own"
 
 
-def test_the_default_endpoint_is_derived_from_the_region() -> None:
+def test_the_default_endpoint_is_derived_from_the_region():
     assert ObjectStoreSpec(bucket="worlds", region="eu-west-1").url == "https://s3.eu-west-1.amazonaws.com"
     assert ObjectStoreSpec(bucket="worlds", region="cn-north-1").url == "https://s3.cn-north-1.amazonaws.com.cn"
     assert ObjectStoreSpec(bucket="worlds", region="eusc-de-east-1").url == "https://s3.eusc-de-east-1.amazonaws.eu"
 
 
-async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit(secrets: Path) -> None:
+async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit(secrets):
     head = (
         b"HTTP/1.1 200 OK\r\nLast-Modified: Tue, 22 Dec 2026 10:00:00 GMT\r\nETag: x\r\nContent-Length: 5\r\n"
         b"Transfer-Encoding: chunked\r\n\r\n"
@@ -341,7 +322,7 @@ async def test_a_response_longer_than_its_content_length_is_aborted_at_the_limit
 
 
 @pytest.mark.parametrize("good_reads", [0, 2], ids=["at_the_start", "after_a_rotation"])
-async def test_access_key_with_a_line_break_is_reported(good_reads: int) -> None:
+async def test_access_key_with_a_line_break_is_reported(good_reads):
     values = iter([b"good"] * good_reads)
     with (
         pytest.raises(NotAvailable, match="no usable credentials"),

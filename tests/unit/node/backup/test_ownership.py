@@ -1,7 +1,5 @@
 """A restored copy gets the backup only if no original objects. The tests use the default times on a simulated clock."""
 
-from __future__ import annotations
-
 import contextlib
 import dataclasses
 import functools
@@ -116,7 +114,7 @@ def drill(monkeypatch: pytest.MonkeyPatch) -> Drill:
 
 
 @pytest.mark.parametrize("height", [0, 1])
-async def test_idle_original_refuses_a_copy_for_good(drill: Drill, height: int) -> None:
+async def test_idle_original_refuses_a_copy_for_good(drill, height):
     original, copy = await drill.original(height), drill.site(COPY)
     assert bool(drill.objects.list().collect()) == bool(height)
     await drill.run(80, original, copy)
@@ -132,7 +130,7 @@ async def test_idle_original_refuses_a_copy_for_good(drill: Drill, height: int) 
 
 
 @pytest.mark.parametrize("has_record", [True, False])
-async def test_returning_original_learns_of_the_takeover_before_it_writes(drill: Drill, *, has_record: bool) -> None:
+async def test_returning_original_learns_of_the_takeover_before_it_writes(drill, *, has_record):
     original = await drill.original() if has_record else drill.site(ORIGINAL)
     copy = drill.site(COPY)
     await drill.run(200, copy)
@@ -145,7 +143,7 @@ async def test_returning_original_learns_of_the_takeover_before_it_writes(drill:
 
 
 @pytest.mark.parametrize("has_record", [True, False])
-async def test_original_takes_the_backup_back_from_an_idle_copy(drill: Drill, *, has_record: bool) -> None:
+async def test_original_takes_the_backup_back_from_an_idle_copy(drill, *, has_record):
     original = await drill.original() if has_record else drill.site(ORIGINAL)
     copy = drill.site(COPY)
     await drill.run(200, copy)
@@ -161,7 +159,7 @@ async def test_original_takes_the_backup_back_from_an_idle_copy(drill: Drill, *,
     assert copy.ownership.standing is Standing.REFUSED
 
 
-async def test_later_copy_does_not_refuse_a_recovery_that_was_stopped_while_it_waited(drill: Drill) -> None:
+async def test_later_copy_does_not_refuse_a_recovery_that_was_stopped_while_it_waited(drill):
     await drill.original()
     recovered, copy = drill.site(COPY), drill.site(OTHER_COPY)
     await drill.run(20, recovered)
@@ -172,7 +170,7 @@ async def test_later_copy_does_not_refuse_a_recovery_that_was_stopped_while_it_w
     assert await recovered.may_write()
 
 
-async def test_drill_that_starts_while_a_recovery_waits_is_refused_for_good(drill: Drill) -> None:
+async def test_drill_that_starts_while_a_recovery_waits_is_refused_for_good(drill):
     await drill.original()
     recovered, copy = drill.site(COPY), drill.site(OTHER_COPY)
     await drill.run(60, recovered)
@@ -180,7 +178,7 @@ async def test_drill_that_starts_while_a_recovery_waits_is_refused_for_good(dril
     assert copy.ownership.standing is Standing.REFUSED
 
 
-async def test_stopping_owner_objects_to_the_claims_since_its_last_poll(drill: Drill) -> None:
+async def test_stopping_owner_objects_to_the_claims_since_its_last_poll(drill):
     original, copy = await drill.original(), drill.site(COPY)
     await drill.run(20, copy)
     await original.ownership.finish(SPEC)
@@ -188,7 +186,7 @@ async def test_stopping_owner_objects_to_the_claims_since_its_last_poll(drill: D
     assert copy.ownership.standing is Standing.REFUSED
 
 
-async def test_former_owner_adds_few_records_beside_a_living_successor(drill: Drill) -> None:
+async def test_former_owner_adds_few_records_beside_a_living_successor(drill):
     original, copy = await drill.original(), drill.site(COPY)
     await drill.run(200, copy)
     await drill.run(4000, original, copy)
@@ -196,7 +194,7 @@ async def test_former_owner_adds_few_records_beside_a_living_successor(drill: Dr
     assert len(drill.records()) <= 4 + 3 * 6
 
 
-async def test_repeated_claim_has_an_id_to_which_release_0_5_0_objects(drill: Drill) -> None:
+async def test_repeated_claim_has_an_id_to_which_release_0_5_0_objects(drill):
     original, copy = await drill.original(), drill.site(COPY)
     await drill.run(200, copy)
     await drill.run(10, original)
@@ -205,7 +203,7 @@ async def test_repeated_claim_has_an_id_to_which_release_0_5_0_objects(drill: Dr
 
 
 @pytest.mark.parametrize("victim", ["original", "copy", "recovery"])
-async def test_crash_before_any_request_changes_no_outcome(drill: Drill, victim: str) -> None:
+async def test_crash_before_any_request_changes_no_outcome(drill, victim):
     for step in itertools.count():
         drill.objects = MemoryStore()
         original, copy = await drill.original(), drill.site(COPY)
@@ -221,7 +219,7 @@ async def test_crash_before_any_request_changes_no_outcome(drill: Drill, victim:
 
 
 @pytest.mark.quick
-async def test_takeover_that_crosses_an_objection_leaves_no_second_owner(drill: Drill) -> None:
+async def test_takeover_that_crosses_an_objection_leaves_no_second_owner(drill):
     original, copy = await drill.original(), drill.site(COPY)
 
     async def return_at_the_last_moment(method: str, name: str) -> None:
@@ -233,14 +231,14 @@ async def test_takeover_that_crosses_an_objection_leaves_no_second_owner(drill: 
     assert copy.ownership.standing is Standing.REFUSED
 
 
-async def test_one_of_two_recoveries_gets_the_backup(drill: Drill) -> None:
+async def test_one_of_two_recoveries_gets_the_backup(drill):
     await drill.original()
     first, its_peer, second = drill.site(COPY), drill.site(COPY), drill.site(OTHER_COPY)
     await drill.run(400, first, second, its_peer)
     assert [await site.may_write() for site in (first, its_peer, second)] == [True, True, False]
 
 
-async def test_outage_of_the_bucket_does_not_count_as_silence(drill: Drill) -> None:
+async def test_outage_of_the_bucket_does_not_count_as_silence(drill):
     original, copy = await drill.original(), drill.site(COPY)
     await drill.run(20, copy)
     copy.before_request.side_effect = original.before_request.side_effect = NotAvailable("is unreachable")
@@ -251,7 +249,7 @@ async def test_outage_of_the_bucket_does_not_count_as_silence(drill: Drill) -> N
     assert (await original.may_write(), await copy.may_write()) == (True, False)
 
 
-async def test_time_for_which_a_copy_was_frozen_does_not_count_as_silence(drill: Drill) -> None:
+async def test_time_for_which_a_copy_was_frozen_does_not_count_as_silence(drill):
     await drill.original()
     copy = drill.site(COPY)
     await drill.run(20, copy)
@@ -262,7 +260,7 @@ async def test_time_for_which_a_copy_was_frozen_does_not_count_as_silence(drill:
     assert await copy.may_write()
 
 
-async def test_lost_bucket_delays_the_votes_briefly_and_never_those_of_an_owner(drill: Drill) -> None:
+async def test_lost_bucket_delays_the_votes_briefly_and_never_those_of_an_owner(drill):
     copy = drill.site(COPY)
     copy.before_request.side_effect = NotAvailable("is unreachable")
     await drill.run(20, copy)
@@ -275,7 +273,7 @@ async def test_lost_bucket_delays_the_votes_briefly_and_never_those_of_an_owner(
     assert not copy.ownership.delays_votes
 
 
-async def test_only_the_owner_may_start_in_an_empty_bucket_at_once(drill: Drill) -> None:
+async def test_only_the_owner_may_start_in_an_empty_bucket_at_once(drill):
     owner, copy = drill.site(COPY), drill.site(OTHER_COPY)
     await drill.run(220, owner, copy)
     await drill.objects.delete_async([item["path"] for item in drill.objects.list().collect()])
@@ -284,7 +282,7 @@ async def test_only_the_owner_may_start_in_an_empty_bucket_at_once(drill: Drill)
     assert (await copy.may_write(), await owner.may_write()) == (False, True)
 
 
-async def test_parties_share_a_bucket_and_each_defends_its_part(drill: Drill) -> None:
+async def test_parties_share_a_bucket_and_each_defends_its_part(drill):
     ada, bo = drill.site(Instance(id="a", party="ada")), drill.site(Instance(id="b", party="bo"))
     await drill.run(10, ada, bo)
     copy = drill.site(dataclasses.replace(OTHER_COPY, party="ada"))
@@ -294,7 +292,7 @@ async def test_parties_share_a_bucket_and_each_defends_its_part(drill: Drill) ->
     assert [await site.may_write() for site in (ada, bo, copy)] == [True, True, False]
 
 
-async def test_party_that_has_met_its_original_leaves_the_backup_to_the_real_recovery(drill: Drill) -> None:
+async def test_party_that_has_met_its_original_leaves_the_backup_to_the_real_recovery(drill):
     await drill.original()  # it is lost before it finds the claim
     copy, its_peer, recovered = drill.site(COPY), drill.site(COPY), drill.site(OTHER_COPY)
     await drill.run(20, copy, its_peer)
@@ -303,7 +301,7 @@ async def test_party_that_has_met_its_original_leaves_the_backup_to_the_real_rec
     assert [await site.may_write() for site in (copy, its_peer, recovered)] == [False, False, True]
 
 
-async def test_denied_claim_is_not_a_failed_upload_that_would_suspend_reads(drill: Drill) -> None:
+async def test_denied_claim_is_not_a_failed_upload_that_would_suspend_reads(drill):
     async def deny_writes(method: str, _name: str) -> None:
         if method == "put":
             raise NotAvailable("denied access")
@@ -314,7 +312,7 @@ async def test_denied_claim_is_not_a_failed_upload_that_would_suspend_reads(dril
     assert copy.ownership.problem == "denied access"
 
 
-async def test_busy_world_spends_one_download_a_minute(drill: Drill) -> None:
+async def test_busy_world_spends_one_download_a_minute(drill):
     writer, follower = await drill.original(), await drill.original()
     writer.before_request = follower.before_request = requests = AsyncMock()
     for _ in range(21):
@@ -340,11 +338,11 @@ async def start_as(world: MemoryWorld, instance: Instance, data: Path, **setting
 
 @pytest.mark.parametrize("layout", ["segments", pytest.param("blobs", marks=pytest.mark.long)])
 async def test_copy_takes_the_newer_blocks_and_the_original_takes_none_of_the_copy(
-    alone: MemoryWorld,
-    store: MemoryStore,  # noqa: F811
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    alone,
+    store,  # noqa: F811
+    tmp_path,
+    monkeypatch,
+):
     def backup() -> dict[str, str]:
         return {item["path"]: item["e_tag"] for item in store.list().collect() if "/owners/" not in item["path"]}
 
@@ -386,11 +384,11 @@ async def test_copy_takes_the_newer_blocks_and_the_original_takes_none_of_the_co
 
 
 async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
-    alone: MemoryWorld,
-    store: MemoryStore,  # noqa: F811
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    alone,
+    store,  # noqa: F811
+    tmp_path,
+    monkeypatch,
+):
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     original = await start_as(alone, ORIGINAL, tmp_path / "original")
@@ -407,8 +405,8 @@ async def test_damage_after_the_restore_point_does_not_stop_a_restored_world(
 
 @pytest.mark.usefixtures("store")
 async def test_copy_leaves_the_backup_to_an_original_without_an_id_that_has_uploaded_other_blocks(
-    alone: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+    alone, tmp_path, monkeypatch, caplog
+):
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     write_key(tmp_path)
     copy = await start_as(alone, COPY, tmp_path / "copy")

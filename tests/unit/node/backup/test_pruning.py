@@ -1,7 +1,5 @@
 """A storage node prunes blocks that it has verified in the bucket, and serves them from there."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -14,7 +12,6 @@ from unittest.mock import AsyncMock, Mock
 import obstore
 import pytest
 from obstore.store import MemoryStore
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.agent import ConnectedAgent
 from agentworld_client.bucket import layout, page_reader, segment_reader, source
@@ -216,7 +213,7 @@ def create_pruner_with_a_due_page() -> pruning.Pruner:
     return pruning.Pruner(ledger=ledger, bucket=bucket, pruned=Mock(height=0, is_damaged=False), _has_checked=True)
 
 
-def test_no_page_is_due_while_pruning_is_disabled_history_is_missing_or_the_bucket_fails() -> None:
+def test_no_page_is_due_while_pruning_is_disabled_history_is_missing_or_the_bucket_fails():
     healthy, disabled, incomplete, failing = (create_pruner_with_a_due_page() for _ in range(4))
     disabled.bucket.settings.content.storage.prune_to_bucket = False
     incomplete.ledger.first_height = 2
@@ -224,7 +221,7 @@ def test_no_page_is_due_while_pruning_is_disabled_history_is_missing_or_the_buck
     assert [pruner._next_page() for pruner in (healthy, disabled, incomplete, failing)] == [1, None, None, None]
 
 
-def test_missing_history_is_checked_at_intervals_unless_the_check_is_the_first_or_follows_damage() -> None:
+def test_missing_history_is_checked_at_intervals_unless_the_check_is_the_first_or_follows_damage():
     owner, copy, unchecked, damaged = pruners = [create_pruner_with_a_due_page() for _ in range(4)]
     for pruner in pruners:
         pruner.ledger.first_height = 2
@@ -235,7 +232,7 @@ def test_missing_history_is_checked_at_intervals_unless_the_check_is_the_first_o
     assert (unchecked._check_interval(), damaged._check_interval()) == (0, 0)
 
 
-async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None:
+async def test_the_only_node_serves_pruned_history(pruned):
     running = pruned.validator
     await pruned.assert_serves_history(running)
     assert (await get(running.url, "/v1/state?height=2"))[0] == 200
@@ -245,7 +242,7 @@ async def test_the_only_node_serves_pruned_history(pruned: PruningWorld) -> None
 
 
 @both_layouts
-async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned: PruningWorld) -> None:
+async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(pruned):
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
     assert gateway.node.ledger.start_height == 9
@@ -261,7 +258,7 @@ async def test_a_gateway_without_access_to_the_bucket_serves_pruned_history(prun
     assert not await gateway.node.history.is_stored_elsewhere(7, 9)
 
 
-async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
+async def test_no_table_grows_with_the_history(pruned):
     async def row_counts(height: int) -> dict[str, int]:
         await pruned.grow(height)
         await pruned.pruned_through(height - 2)
@@ -278,7 +275,7 @@ async def test_no_table_grows_with_the_history(pruned: PruningWorld) -> None:
 
 
 @only_objects
-async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
+async def test_objects_are_read_back_and_repaired_before_pruning(unpruned):
     before = unpruned.objects()
     corrupt, missing = unpruned.segment_name(2), blob_name(unpruned.bundles[4].block.receipts_root)
     unpruned.store.put(corrupt, bytes(len(before[corrupt])))  # a listing shows the right size
@@ -294,9 +291,7 @@ async def test_objects_are_read_back_and_repaired_before_pruning(unpruned: Pruni
 
 
 @only_objects
-async def test_nothing_is_pruned_if_the_bucket_drops_writes(
-    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_nothing_is_pruned_if_the_bucket_drops_writes(unpruned, monkeypatch, text_snapshot):
     monkeypatch.setattr(ObjectStore, "put", lambda *_: asyncio.sleep(0))
     unpruned.store.delete(unpruned.segment_name(3))
     unpruned.configure()
@@ -305,7 +300,7 @@ async def test_nothing_is_pruned_if_the_bucket_drops_writes(
 
 
 @pytest.mark.parametrize("fault", ["emptied", "replaced", "removed", "unreachable", "hanging"])
-async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(pruned: PruningWorld, fault: str) -> None:
+async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(pruned, fault):
     gateway = await pruned.start("g0", roles=("gateway",))
     await pruned.world.height(10)
     objects, node = pruned.objects(), pruned.validator.node
@@ -353,9 +348,7 @@ async def test_a_bucket_failure_suspends_pruning_until_the_bucket_recovers(prune
 
 @pytest.mark.parametrize("part", ["segment", "batch", "certificate"])
 @only_objects
-async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
-    pruned: PruningWorld, part: str, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(pruned, part, text_snapshot):
     node, objects = pruned.validator.node, pruned.objects()
     if part == "certificate":
         for name in (page_name(node.ledger.genesis_hash, 1), verified_page_name(node.ledger.genesis_hash, 1)):
@@ -381,7 +374,7 @@ async def test_a_damaged_pruned_block_is_not_served_and_suspends_pruning(
 
 
 @only_objects
-async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: PruningWorld) -> None:
+async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned):
     name = page_name(pruned.validator.node.ledger.genesis_hash, 5)
     page = pruned.objects()[name]
     pruned.store.put(name, page[: len(page) // 2])
@@ -389,7 +382,7 @@ async def test_a_delayed_write_of_a_shorter_index_page_is_repaired(pruned: Pruni
     assert pruned.objects()[name] == page
 
 
-async def test_pending_reads_are_limited(pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pending_reads_are_limited(pruned, monkeypatch):
     reading, release = list[str](), asyncio.Event()
 
     async def blob(_source: object, blob_id: str, **_options: object) -> bytes:
@@ -422,9 +415,7 @@ def record_backfills(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @pytest.mark.parametrize("how", ["restart", "join", "restore"])
-async def test_a_storage_node_does_not_fetch_pruned_history(
-    pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, how: str
-) -> None:
+async def test_a_storage_node_does_not_fetch_pruned_history(pruned, monkeypatch, how):
     # The restore must start from snapshot 12. Whether that is due would depend on how the blocks fall into segments.
     monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
     await pruned.grow(13)
@@ -450,8 +441,8 @@ async def test_a_storage_node_does_not_fetch_pruned_history(
 
 @pytest.mark.parametrize("is_damaged", [False, True])
 async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of_a_damaged_bucket(
-    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch, *, is_damaged: bool
-) -> None:
+    unpruned, monkeypatch, *, is_damaged
+):
     monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
     monkeypatch.setattr("agentworld_node.consensus.validator.ANNOUNCE_SECONDS", 0.05)
     await unpruned.grow(13)
@@ -474,7 +465,7 @@ async def test_a_restored_node_fetches_unpruned_history_only_from_the_replica_of
     await unpruned.assert_serves_by_hash(running, 3)
 
 
-async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unpruned: PruningWorld) -> None:
+async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unpruned):
     await unpruned.start("g0", roles=("storage",))
     await unpruned.world.height(10)
     await unpruned.world.nodes["g0"].stop()
@@ -485,7 +476,7 @@ async def test_a_restarted_storage_node_catches_up_through_pruned_blocks(unprune
     await unpruned.world.height(19)
 
 
-async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned: PruningWorld) -> None:
+async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned):
     node = unpruned.validator.node
     await node.pruner._run_once()
     assert node.ledger.first_height == 1
@@ -498,9 +489,7 @@ async def test_blocks_are_pruned_only_while_pruning_is_enabled(unpruned: Pruning
     assert not node.ledger.unreadable(range(1, 11))
 
 
-async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
-    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(alone, store, tmp_path, monkeypatch):
     monkeypatch.setattr("agentworld_core.ledger.snapshot.BLOCK_BYTES_PER_SNAPSHOT_BYTE", 0)
     monkeypatch.setattr(scan.BucketScanner, "sweep", AsyncMock())  # it would also upload them, sooner or later
     write_key(tmp_path)
@@ -531,9 +520,7 @@ async def test_old_snapshots_reach_the_bucket_before_their_blocks_are_pruned(
         assert await starts(running, 2, 5, 8) == [0, 3, 6]
 
 
-async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
-    pruned: PruningWorld, store: MemoryStore
-) -> None:
+async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(pruned, store):
     await pruned.validator.stop()
     material = pruned.world.material
     reference = str(pruned.bundles[8].block.snapshot_ref)
@@ -546,7 +533,7 @@ async def test_the_only_node_rebuilds_a_lost_snapshot_that_the_bucket_lacks(
     await pruned.grow(11)
 
 
-async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned: PruningWorld) -> None:
+async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unpruned):
     # Each move is its agent's last action, so after a plain nonce_used the client would sign and execute it again.
     movers, entries = registrations(2, prefix="mover")
     moves = [mover.act("agent.move", {"to": [7, 7]}) for mover in movers]
@@ -567,7 +554,7 @@ async def test_a_pruned_action_has_no_receipt_and_is_never_executed_again(unprun
     assert running.height == 16
 
 
-async def test_a_new_action_with_a_used_or_pending_nonce_is_not_reported_as_pruned(pruned: PruningWorld) -> None:
+async def test_a_new_action_with_a_used_or_pending_nonce_is_not_reported_as_pruned(pruned):
     late = agent("a0").act("agent.move", {"to": [7, 7]})
     await pruned.world.commit("v0", [agent("a0").act("agent.move", {"to": [8, 8]})])
     (receipt,) = await pruned.world.commit("v0", [late])

@@ -1,9 +1,6 @@
 """A copy of a bucket restores although it lacks some objects, and although the world's own bucket is gone."""
 
-from __future__ import annotations
-
 from contextlib import closing
-from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -20,7 +17,7 @@ from tests.unit.node.material import settings_of
 pytestmark = [pytest.mark.quick, pytest.mark.real_time]
 
 
-async def test_a_missing_or_damaged_directory_is_read_from_its_block(tmp_path: Path) -> None:
+async def test_a_missing_or_damaged_directory_is_read_from_its_block(tmp_path):
     bucket = Bucket(tmp_path, {})
     node = await bucket.node(chain().bundles[:6])
     with closing(node.ledger):
@@ -38,9 +35,7 @@ async def test_a_missing_or_damaged_directory_is_read_from_its_block(tmp_path: P
 
 
 @pytest.mark.parametrize(("restored", "reached", "waits"), [(2, 2, False), (3, 3, True), (2, 5, True), (1, 1, True)])
-async def test_a_failed_bucket_does_not_hold_up_a_node_at_its_restore_point(
-    monkeypatch: pytest.MonkeyPatch, restored: int, reached: int, waits: bool
-) -> None:
+async def test_a_failed_bucket_does_not_hold_up_a_node_at_its_restore_point(monkeypatch, restored, reached, waits):
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0)
     ledger = Mock(height=1, block_hash=lambda _: None)
     bucket = Mock(
@@ -55,9 +50,7 @@ async def test_a_failed_bucket_does_not_hold_up_a_node_at_its_restore_point(
     assert fallback.is_restoring == waits
 
 
-async def test_a_pruning_node_fetches_the_whole_history_only_if_its_own_bucket_stays_away(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+async def test_a_pruning_node_fetches_the_whole_history_only_if_its_own_bucket_stays_away(monkeypatch):
     clock = Mock(monotonic=Mock(return_value=1000.0))
     monkeypatch.setattr(ownership, "time", clock)
     ledger = Mock(height=600, first_height=500, failure=None, retention=Mock(keeps_history=True, archived=0))

@@ -1,13 +1,9 @@
 """A world that starts from a snapshot in its bucket runs while it fetches its history, even if that is damaged."""
 
-from __future__ import annotations
-
 import shutil
-from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
-from obstore.store import MemoryStore
 
 from agentworld_client.audit.checkpoint import chain_before
 from agentworld_client.nodes.status import NodeStatus
@@ -16,7 +12,6 @@ from agentworld_node.snapshots import replay as snapshot_builder
 from agentworld_node.sync import backfill, bucket_fallback
 from tests.unit.node.backup.test_uploader import store, use, write_key  # noqa: F401 - a fixture
 from tests.unit.node.material import registrations
-from tests.unit.node.running import MemoryWorld
 from tests.unit.node.sync.test_state_sync import grow
 from tests.waiting import eventually
 
@@ -34,12 +29,12 @@ def _short_delays(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("layout", ["segments", "blobs"])
 async def test_old_damage_is_named_and_its_repair_is_noticed(
-    alone: MemoryWorld,
-    store: MemoryStore,  # noqa: F811
-    tmp_path: Path,
-    layout: str,
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+    alone,
+    store,  # noqa: F811
+    tmp_path,
+    layout,
+    monkeypatch,
+):
     monkeypatch.setattr(snapshot_builder.SnapshotBuilder, "complete", AsyncMock())  # it takes days in an old world
     write_key(tmp_path)
     (lost,) = await alone.start("v0")
@@ -81,7 +76,7 @@ async def test_old_damage_is_named_and_its_repair_is_noticed(
             assert (await chain_before(client, ledger.genesis, 4)).height == 3, "the bucket's snapshot is not used"
 
 
-async def test_a_failure_does_not_start_a_replay_from_block_1() -> None:
+async def test_a_failure_does_not_start_a_replay_from_block_1():
     source, outages = Mock(), [None] * (bucket_fallback.SNAPSHOT_TRIES + 1)
 
     async def request(operation, **_):

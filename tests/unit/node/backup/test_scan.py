@@ -1,7 +1,5 @@
 """The scan reads back a bucket, repairs the objects that the node has, and reports other damage until it is gone."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -54,7 +52,7 @@ def object_of_block_3(kind: type[BucketIndex]) -> str:
 
 
 @both_layouts
-async def test_every_kind_of_object_is_repaired(bucket: Bucket, kind: type[BucketIndex]) -> None:
+async def test_every_kind_of_object_is_repaired(bucket, kind):
     node = await fill(bucket, kind)
     snapshot = node.ledger.snapshot_blobs(chain().bundles[-1].block)
     blob_ids = (node.ledger.genesis_hash, *snapshot, node.ledger.blobs_at(2)[-1])
@@ -68,7 +66,7 @@ async def test_every_kind_of_object_is_repaired(bucket: Bucket, kind: type[Bucke
 
 @pytest.mark.parametrize("fault", ["truncated", "corrupt"])
 @pytest.mark.parametrize("height", [1, 18])
-async def test_a_damaged_index_page_is_repaired(bucket: Bucket, height: int, fault: str) -> None:
+async def test_a_damaged_index_page_is_repaired(bucket, height, fault):
     node = await fill(bucket, BucketIndex)
     await damage(bucket, page_name(node.ledger.genesis_hash, height), fault)
     assert (await scan(node), await bucket.restored()) == ("", chain().bundles)
@@ -76,9 +74,7 @@ async def test_a_damaged_index_page_is_repaired(bucket: Bucket, height: int, fau
 
 @pytest.mark.parametrize("fault", FAULTS)
 @both_layouts
-async def test_damage_to_a_pruned_block_is_reported_across_restarts_until_it_is_gone(
-    bucket: Bucket, kind: type[BucketIndex], fault: str
-) -> None:
+async def test_damage_to_a_pruned_block_is_reported_across_restarts_until_it_is_gone(bucket, kind, fault):
     await fill(bucket, kind)
     pruned = await bucket.node(chain().bundles[8:], kind)
     before = await damage(bucket, object_of_block_3(kind), fault)
@@ -96,9 +92,7 @@ async def test_damage_to_a_pruned_block_is_reported_across_restarts_until_it_is_
     assert (restarted.damage, pruned.first_missing) == ("", 0)
 
 
-async def test_short_scans_reach_every_segment_and_forget_no_damage(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_short_scans_reach_every_segment_and_forget_no_damage(bucket, monkeypatch):
     monkeypatch.setattr(scan_module, "MAX_OLD_READS", 2)
     monkeypatch.setattr(scan_module, "MAX_DAMAGED_RANGES", 1)
     await fill(bucket)
@@ -124,7 +118,7 @@ async def test_short_scans_reach_every_segment_and_forget_no_damage(
 
 
 @pytest.mark.parametrize("part", ["/keys/", "/000000000003-", "/blobs/"])
-async def test_a_refused_repair_is_reported_with_its_cause(bucket: Bucket, part: str) -> None:
+async def test_a_refused_repair_is_reported_with_its_cause(bucket, part):
     async def refuse(_name: str) -> None:
         raise OSError("status code: 403")
 
@@ -138,9 +132,7 @@ async def test_a_refused_repair_is_reported_with_its_cause(bucket: Bucket, part:
     assert "denied access" in message
 
 
-async def test_an_object_that_the_store_cannot_read_is_damage_but_an_outage_is_not(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_object_that_the_store_cannot_read_is_damage_but_an_outage_is_not(bucket, monkeypatch):
     await fill(bucket)
     pruned, get = await bucket.node(chain().bundles[8:]), bucket.get
 
@@ -157,12 +149,12 @@ async def test_an_object_that_the_store_cannot_read_is_damage_but_an_outage_is_n
         await scan(pruned)
 
 
-async def test_a_foreign_object_that_stops_a_restore_is_reported(bucket: Bucket) -> None:
+async def test_a_foreign_object_that_stops_a_restore_is_reported(bucket):
     node = await fill(bucket)
     await bucket.put(f"{node.ledger.genesis_hash}/segments/000/000/002/{19:012d}-{20:012d}-{'ab' * 32}.gz", b"x")
     assert "000000000019-" in await scan(node)
 
 
 @pytest.mark.parametrize("text", ["{", "[]", "{}"])
-def test_an_invalid_record_starts_the_scans_anew(text: str) -> None:
+def test_an_invalid_record_starts_the_scans_anew(text):
     assert parse_record(text) == ScanRecord()

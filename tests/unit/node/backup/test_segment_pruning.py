@@ -1,15 +1,11 @@
 """Pruning and repair in a bucket with block segments. test_pruning.py has what both layouts share."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import shutil
 import sys
-from pathlib import Path
 
 import pytest
-from obstore.store import MemoryStore
 
 from agentworld_client.bucket.block_segment import decode_segment, encode_segment
 from agentworld_client.bucket.layout import SegmentName, parse_segment_names
@@ -22,7 +18,7 @@ from agentworld_node.storage.errors import BucketUnavailable
 from tests.unit.node.backup import test_pruning
 from tests.unit.node.backup.test_pruning import PruningWorld
 from tests.unit.node.backup.test_uploader import write_key
-from tests.unit.node.running import MemoryWorld, get
+from tests.unit.node.running import get
 from tests.unit.node.storage.damage import lose_blob
 from tests.waiting import eventually
 
@@ -40,7 +36,7 @@ def replace_certificate(world: PruningWorld, height: int, certificate: bytes) ->
     world.store.put(path, encode_segment(blocks))
 
 
-async def test_segments_are_read_back_past_the_cache_and_repaired_before_pruning(unpruned: PruningWorld) -> None:
+async def test_segments_are_read_back_past_the_cache_and_repaired_before_pruning(unpruned):
     await unpruned.grow(16)
     await unpruned.uploaded()
     assert await unpruned.validator.node.bucket.request(lambda source: source.blocks(1))
@@ -53,9 +49,7 @@ async def test_segments_are_read_back_past_the_cache_and_repaired_before_pruning
     assert before.items() <= unpruned.objects().items()
 
 
-async def test_nothing_is_pruned_if_the_bucket_has_other_blocks_or_drops_writes(
-    unpruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_nothing_is_pruned_if_the_bucket_has_other_blocks_or_drops_writes(unpruned, monkeypatch):
     ledger, own = unpruned.validator.node.ledger, unpruned.object_of(1)
     foreign = SegmentName(1, 4, "ab" * 32).path(ledger.genesis_hash)
     unpruned.store.rename(own, foreign)
@@ -68,7 +62,7 @@ async def test_nothing_is_pruned_if_the_bucket_has_other_blocks_or_drops_writes(
     assert ledger.first_height == 1
 
 
-async def test_a_damaged_segment_suspends_pruning_and_a_lost_table_is_rebuilt(pruned: PruningWorld) -> None:
+async def test_a_damaged_segment_suspends_pruning_and_a_lost_table_is_rebuilt(pruned):
     node, objects, path = pruned.validator.node, pruned.objects(), pruned.object_of(3)
     blob_id = pruned.bundles[2].block.action_root
     # The index cannot tell this hash from the real one, and a client must not be able to suspend the pruning with it.
@@ -91,9 +85,7 @@ async def test_a_damaged_segment_suspends_pruning_and_a_lost_table_is_rebuilt(pr
     assert pruned.objects() == objects
 
 
-async def test_a_read_downloads_one_segment_and_a_spot_check_one_table(
-    pruned: PruningWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_read_downloads_one_segment_and_a_spot_check_one_table(pruned, monkeypatch):
     await pruned.validator.stop()
     node, sizes, download = (await pruned.start("v0")).node, list[int](), ObjectStore.get
     await eventually(lambda: node.bucket.is_complete and node.pruner.is_intact, what="the checks after the start")
@@ -112,7 +104,7 @@ async def test_a_read_downloads_one_segment_and_a_spot_check_one_table(
     assert sizes == [len(pruned.objects()[name]) for name in names]
 
 
-async def test_the_only_node_repairs_a_block_whose_certificate_is_not_in_the_bucket(unpruned: PruningWorld) -> None:
+async def test_the_only_node_repairs_a_block_whose_certificate_is_not_in_the_bucket(unpruned):
     node, bundle = unpruned.validator.node, unpruned.bundles[1]
     folder = unpruned.world.material.node_folder("v0") / "data"
     await eventually(lambda: node.blob_repairer.is_intact, what="the first scrub")
@@ -127,9 +119,7 @@ async def test_the_only_node_repairs_a_block_whose_certificate_is_not_in_the_buc
     assert check(folder).is_intact
 
 
-async def test_a_bucket_with_pruned_objects_continues_with_segments_and_restores_a_node(
-    alone: MemoryWorld, store: MemoryStore, tmp_path: Path
-) -> None:
+async def test_a_bucket_with_pruned_objects_continues_with_segments_and_restores_a_node(alone, store, tmp_path):
     write_key(tmp_path)
     world = PruningWorld(alone, store)
     world.configure()

@@ -1,7 +1,5 @@
 """Nodes append segments without coordination, and a reader gets every block that one of them has reported."""
 
-from __future__ import annotations
-
 import contextlib
 import functools
 import itertools
@@ -140,7 +138,7 @@ async def scan(node: BucketIndex) -> str:
     return scanner.damage
 
 
-async def test_any_height_is_read_from_one_segment(bucket: Bucket) -> None:
+async def test_any_height_is_read_from_one_segment(bucket):
     await bucket.filled(3, 5, 18)
     assert await bucket.restored() == chain().bundles
     for height, bundle in enumerate(chain().bundles, 1):
@@ -153,9 +151,7 @@ async def test_any_height_is_read_from_one_segment(bucket: Bucket) -> None:
 
 
 @pytest.mark.quick
-async def test_reading_ahead_is_bounded_and_downloads_nothing_twice(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_reading_ahead_is_bounded_and_downloads_nothing_twice(bucket, monkeypatch):
     monkeypatch.setattr(segment_reader, "READ_AHEAD_SEGMENTS", 4)
     monkeypatch.setattr(segment_reader, "MAX_CACHED_BLOCKS", 4)
     await bucket.filled(*range(2, 19, 2))
@@ -168,7 +164,7 @@ async def test_reading_ahead_is_bounded_and_downloads_nothing_twice(
     assert reader.cached_blob(chain().bundles[0].block.action_root) is None
 
 
-async def test_another_node_confirms_the_blocks_with_one_download(bucket: Bucket) -> None:
+async def test_another_node_confirms_the_blocks_with_one_download(bucket):
     other = await bucket.node(chain().bundles[:7])
     await bucket.filled(6)
     bucket.downloads.clear()
@@ -176,16 +172,14 @@ async def test_another_node_confirms_the_blocks_with_one_download(bucket: Bucket
     assert (other.height, len(bucket.downloads)) == (6, 1)
 
 
-async def test_the_valid_blocks_of_a_second_copy_do_not_allow_pruning(bucket: Bucket) -> None:
+async def test_the_valid_blocks_of_a_second_copy_do_not_allow_pruning(bucket):
     node = await bucket.node(chain().bundles)
     await (await bucket.node(second_copy())).upload_through(8)
     with pytest.raises(BucketUnavailable):
         await verify_segments(node.ledger, bucket, heights=range(1, 9))
 
 
-async def test_the_lost_results_of_a_large_block_are_uploaded_again_before_pruning(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_lost_results_of_a_large_block_are_uploaded_again_before_pruning(bucket, monkeypatch):
     for module in (block_segment, segment_writer):
         monkeypatch.setattr(module, "MAX_SEGMENT_BYTES", 1500)
     node = await bucket.filled(8)
@@ -206,25 +200,25 @@ async def write_as_settled_writer(node: SegmentIndex, *, is_urgent: bool = False
 
 
 @pytest.mark.parametrize(("is_urgent", "height"), [(False, 16), (True, 18)])
-async def test_the_end_of_a_page_does_not_make_later_blocks_due(bucket: Bucket, is_urgent: bool, height: int) -> None:
+async def test_the_end_of_a_page_does_not_make_later_blocks_due(bucket, is_urgent, height):
     node = await bucket.filled(10)
     await write_as_settled_writer(node, is_urgent=is_urgent)
     assert node.height == len(await bucket.restored()) == height
 
 
 @pytest.mark.parametrize(("others", "streak"), [((), 10), ((12,), 1)])
-async def test_a_writer_that_finds_a_rival_starts_anew(bucket: Bucket, others: tuple[int, ...], streak: int) -> None:
+async def test_a_writer_that_finds_a_rival_starts_anew(bucket, others, streak):
     node = await bucket.filled(10)
     await bucket.filled(*others)
     assert (await write_as_settled_writer(node)).streak == streak
 
 
-async def test_a_missing_blob_is_reported_with_its_names_in_both_layouts(bucket: Bucket) -> None:
+async def test_a_missing_blob_is_reported_with_its_names_in_both_layouts(bucket):
     with pytest.raises(NotFound, match=f"blobs/{chain().state.genesis_hash}.gz"):
         await bucket.source().genesis()
 
 
-async def test_a_delayed_write_does_not_shorten_the_backup(bucket: Bucket) -> None:
+async def test_a_delayed_write_does_not_shorten_the_backup(bucket):
     late = await bucket.node(chain().bundles[:4])
     await bucket.filled(3, 12)
     await late.upload_through(4)
@@ -233,7 +227,7 @@ async def test_a_delayed_write_does_not_shorten_the_backup(bucket: Bucket) -> No
     assert await bucket.restored() == chain().bundles
 
 
-async def test_a_failure_at_any_upload_leaves_the_reported_blocks_restorable(bucket: Bucket) -> None:
+async def test_a_failure_at_any_upload_leaves_the_reported_blocks_restorable(bucket):
     node = await bucket.filled(3)
     for allowed in itertools.count():
         puts = iter(range(allowed))
@@ -253,14 +247,14 @@ async def test_a_failure_at_any_upload_leaves_the_reported_blocks_restorable(buc
 
 
 @pytest.mark.parametrize("height", [4, 6, 8])
-async def test_a_second_copy_stops_before_it_writes(bucket: Bucket, height: int) -> None:
+async def test_a_second_copy_stops_before_it_writes(bucket, height):
     await bucket.filled(6)
     with pytest.raises(DivergentHistory):
         await bucket.node(second_copy()[:height])
 
 
 @pytest.mark.parametrize("height", [4, 6, 8])
-async def test_a_second_copy_that_writes_at_the_same_time_stops_and_is_ignored(bucket: Bucket, height: int) -> None:
+async def test_a_second_copy_that_writes_at_the_same_time_stops_and_is_ignored(bucket, height):
     node = await bucket.filled(2)
     copy = await bucket.node(second_copy()[:height])
 
@@ -281,7 +275,7 @@ async def test_a_second_copy_that_writes_at_the_same_time_stops_and_is_ignored(b
 
 
 @pytest.mark.quick
-async def test_two_copies_that_see_each_other_both_stop(bucket: Bucket) -> None:
+async def test_two_copies_that_see_each_other_both_stop(bucket):
     node = await bucket.filled(2)
     copy = await bucket.node(second_copy())
     name = await copy._writer.write(3, 5)
@@ -295,7 +289,7 @@ async def test_two_copies_that_see_each_other_both_stop(bucket: Bucket) -> None:
 
 
 @pytest.mark.quick
-async def test_segments_continue_index_pages_and_the_scan_repacks_them(bucket: Bucket) -> None:
+async def test_segments_continue_index_pages_and_the_scan_repacks_them(bucket):
     await (await bucket.node(chain().bundles[:6], BucketIndex)).upload_through(6)
     with pytest.raises(DivergentHistory):
         await bucket.node(second_copy())
@@ -309,7 +303,7 @@ async def test_segments_continue_index_pages_and_the_scan_repacks_them(bucket: B
 
 
 @pytest.mark.parametrize("lost", ["/000000000004-", "/000000000017-", "/blocks/", "/blobs/", "/"])
-async def test_lost_objects_are_uploaded_again(bucket: Bucket, lost: str) -> None:
+async def test_lost_objects_are_uploaded_again(bucket, lost):
     node = await bucket.filled(3, 5, 18)
     await bucket.lose(lost)
     await scan(node)
@@ -321,7 +315,7 @@ async def test_lost_objects_are_uploaded_again(bucket: Bucket, lost: str) -> Non
 
 
 @pytest.mark.parametrize("height", [10, 8], ids=["within a page", "at the end of a page"])
-async def test_an_append_notices_an_emptied_bucket(bucket: Bucket, height: int) -> None:
+async def test_an_append_notices_an_emptied_bucket(bucket, height):
     node = await bucket.filled(height)
     await bucket.lose("/")
     await node.upload_through(12)
@@ -331,7 +325,7 @@ async def test_an_append_notices_an_emptied_bucket(bucket: Bucket, height: int) 
 
 
 @pytest.mark.parametrize("head", ["lost", "set back"])
-async def test_a_lost_segment_is_not_taken_for_the_end_whatever_the_head_says(bucket: Bucket, head: str) -> None:
+async def test_a_lost_segment_is_not_taken_for_the_end_whatever_the_head_says(bucket, head):
     late = await bucket.node(chain().bundles[:3])
     await bucket.filled(3, 5, 12)
     if head == "lost":
@@ -343,7 +337,7 @@ async def test_a_lost_segment_is_not_taken_for_the_end_whatever_the_head_says(bu
         await bucket.source().blocks(4)
 
 
-async def test_a_node_without_old_blocks_reports_a_gap_and_does_not_create_one(bucket: Bucket) -> None:
+async def test_a_node_without_old_blocks_reports_a_gap_and_does_not_create_one(bucket):
     node = await bucket.filled(3, 5)
     pruned = await bucket.node(chain().bundles[8:])
     assert not pruned.can_append
@@ -357,9 +351,7 @@ async def test_a_node_without_old_blocks_reports_a_gap_and_does_not_create_one(b
 
 @pytest.mark.quick
 @pytest.mark.parametrize(("size", "error"), [(None, NotFound), (9, DamagedObject), (5_000_000, TooLarge)])
-async def test_a_bad_last_segment_is_an_error_except_for_an_earlier_height(
-    bucket: Bucket, size: int | None, error: type[Exception]
-) -> None:
+async def test_a_bad_last_segment_is_an_error_except_for_an_earlier_height(bucket, size, error):
     node = await bucket.filled(5, 7)
     await node.upload_documents()
     (path,) = await bucket.paths("/000000000006-")
@@ -374,9 +366,7 @@ async def test_a_bad_last_segment_is_an_error_except_for_an_earlier_height(
 
 
 @pytest.mark.parametrize("limit", [1500, 6000])
-async def test_full_segments_and_larger_blocks_are_split(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch, limit: int
-) -> None:
+async def test_full_segments_and_larger_blocks_are_split(bucket, monkeypatch, limit):
     for module in (block_segment, segment_writer):
         monkeypatch.setattr(module, "MAX_SEGMENT_BYTES", limit)
     node = await bucket.filled(8)
@@ -387,9 +377,7 @@ async def test_full_segments_and_larger_blocks_are_split(
     assert await bucket.restored() == chain().bundles[:8]
 
 
-async def test_a_block_that_is_damaged_on_the_node_is_not_reported(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_block_that_is_damaged_on_the_node_is_not_reported(bucket, monkeypatch):
     node = await bucket.filled(3)
     monkeypatch.setattr(node.ledger, "each_blob", lambda ids: [*map(node.ledger.blob, ids[:-1]), None])
     with pytest.raises(NotFound, match="block 4"):

@@ -1,7 +1,5 @@
 """A transfer to or from a bucket fails on silence, not on its duration, and many objects share their round trips."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
@@ -66,19 +64,19 @@ def holding(*blobs: bytes, pause: float) -> SlowStore:
     return SlowStore(pause=pause, **{blob_name(content_id(blob)): blob for blob in blobs})
 
 
-async def test_a_download_may_take_any_time_while_it_progresses() -> None:
+async def test_a_download_may_take_any_time_while_it_progresses():
     async with silence_timeout(8):
         assert await SlowStore(pause=7, big=PART * 50).bucket().get("big") == PART * 50
 
 
-async def test_a_download_fails_when_the_store_falls_silent() -> None:
+async def test_a_download_fails_when_the_store_falls_silent():
     store = SlowStore(pause=1, big=PART * 50)
     asyncio.get_running_loop().call_later(10, setattr, store, "pause", 1000)
     with pytest.raises(BucketUnreachable), explained_errors(SPEC):
         await store.bucket().get("big")
 
 
-async def test_the_progress_of_another_operation_does_not_extend_a_timeout() -> None:
+async def test_the_progress_of_another_operation_does_not_extend_a_timeout():
     other = asyncio.create_task(SlowStore(pause=1, big=PART * 50).bucket().get("big"))
     with pytest.raises(TimeoutError):
         async with silence_timeout(8):
@@ -86,7 +84,7 @@ async def test_the_progress_of_another_operation_does_not_extend_a_timeout() -> 
     assert await other
 
 
-async def test_uploads_that_share_a_slow_link_may_take_long() -> None:
+async def test_uploads_that_share_a_slow_link_may_take_long():
     store = SlowStore(pause=1, upload_seconds=1500)
     bucket = store.bucket()
     await asyncio.gather(*(bucket.put(name, PART * 40) for name in "abcd"))
@@ -94,13 +92,13 @@ async def test_uploads_that_share_a_slow_link_may_take_long() -> None:
 
 
 @pytest.mark.parametrize(("pause", "data"), [(1000, PART * 100), (1, b"small")], ids=["store", "connection"])
-async def test_an_upload_fails_if_the_store_or_its_connection_hangs(pause: float, data: bytes) -> None:
+async def test_an_upload_fails_if_the_store_or_its_connection_hangs(pause, data):
     with pytest.raises(BucketUnreachable), explained_errors(SPEC):
         await SlowStore(pause=pause, upload_seconds=120).bucket().put("name", data)
 
 
 @pytest.mark.real_time
-async def test_the_parts_of_a_real_download_count_as_progress(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_parts_of_a_real_download_count_as_progress(monkeypatch):
     """The server sends each part only after the client has reported the previous one."""
     progressed, app = asyncio.Event(), web.Application()
     monkeypatch.setattr("agentworld_client.bucket.object_store.note_progress", progressed.set)
@@ -122,7 +120,7 @@ async def test_the_parts_of_a_real_download_count_as_progress(monkeypatch: pytes
         progressed.set()
 
 
-async def test_small_blobs_are_downloaded_together_and_a_large_one_alone() -> None:
+async def test_small_blobs_are_downloaded_together_and_a_large_one_alone():
     small, large, missing = [bytes([number]) for number in range(6)], bytes(PIECE_BYTES + 1), "ab" * 32
     source = BucketSource(holding(*small, large, pause=1).bucket(), missing)
     ids = [content_id(large), missing, *map(content_id, small)]
@@ -132,7 +130,7 @@ async def test_small_blobs_are_downloaded_together_and_a_large_one_alone() -> No
     assert second == {content_id(large): large}
 
 
-async def test_a_peer_that_gave_up_on_a_slow_read_gets_it_with_a_later_request() -> None:
+async def test_a_peer_that_gave_up_on_a_slow_read_gets_it_with_a_later_request():
     blob = PART * 5
     store = holding(blob, pause=4)
     ledger: Any = SimpleNamespace(retention=SimpleNamespace(archived=256), genesis_hash="ab" * 32)
@@ -147,7 +145,7 @@ async def test_a_peer_that_gave_up_on_a_slow_read_gets_it_with_a_later_request()
 
 
 @pytest.mark.parametrize(("size", "together"), [(1, 64), (blob_upload.SMALL_BLOB_BYTES + 1, 4)])
-async def test_many_small_blobs_and_few_large_ones_are_uploaded_together(size: int, together: int) -> None:
+async def test_many_small_blobs_and_few_large_ones_are_uploaded_together(size, together):
     store = SlowStore(pause=20, upload_seconds=20)
     ledger: Any = SimpleNamespace(blob=lambda _blob_id: bytes(size))
     blob_ids = [f"{number:064x}" for number in range(70)]

@@ -1,7 +1,5 @@
 """The bucket gets only the snapshots that its blocks outweigh, and readers find the nearest one."""
 
-from __future__ import annotations
-
 import asyncio
 from types import SimpleNamespace
 from typing import Any
@@ -19,7 +17,7 @@ from agentworld_node.backup.scan import BucketScanner, parse_record
 from agentworld_node.snapshots import upload as snapshot_upload
 from tests.unit.node.backup import test_segments
 from tests.unit.node.backup.test_scan import both_layouts, damage
-from tests.unit.node.backup.test_segments import Bucket, chain, scan
+from tests.unit.node.backup.test_segments import chain, scan
 from tests.unit.node.backup.test_uploader import SPEC
 from tests.unit.node.material import settings_of
 from tests.waiting import eventually
@@ -42,9 +40,7 @@ async def upload_all(node: BucketIndex) -> None:
 
 
 @both_layouts
-async def test_restarts_rivals_and_scans_do_not_add_snapshots(
-    bucket: Bucket, kind: type[BucketIndex], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_restarts_rivals_and_scans_do_not_add_snapshots(bucket, kind, monkeypatch):
     use_ratio(monkeypatch, 10)
     node = await bucket.node(chain().bundles, kind)
     for height in range(2, 19, 2):
@@ -64,9 +60,7 @@ async def test_restarts_rivals_and_scans_do_not_add_snapshots(
 
 
 @both_layouts
-async def test_the_snapshots_of_an_older_release_are_found_and_get_entries(
-    bucket: Bucket, kind: type[BucketIndex], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_snapshots_of_an_older_release_are_found_and_get_entries(bucket, kind, monkeypatch):
     await upload_all(await bucket.node(chain().bundles, kind))
     await bucket.lose("/snapshots/")
     await bucket.lose((await bucket.source().chunk_ids(chain().bundles[17].block.snapshot_ref))[0])
@@ -80,15 +74,13 @@ async def test_the_snapshots_of_an_older_release_are_found_and_get_entries(
 
 @pytest.mark.parametrize("gap", [0, 3, 77, 4000])
 @pytest.mark.parametrize("height", [10**4, 10**9])
-async def test_the_search_crosses_a_gap_with_few_requests(height: int, gap: int) -> None:
+async def test_the_search_crosses_a_gap_with_few_requests(height, gap):
     is_complete = AsyncMock(side_effect=lambda other: other <= height - gap)
     assert await find_snapshot(range(height, 0, -1), [], is_complete=is_complete) == height - gap
     assert is_complete.call_count <= 20
 
 
-async def test_a_damaged_snapshot_that_the_node_lacks_is_replaced_by_its_latest(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_damaged_snapshot_that_the_node_lacks_is_replaced_by_its_latest(bucket, monkeypatch):
     node = await bucket.filled(6)
     use_ratio(monkeypatch)
     await upload_all(node)
@@ -98,9 +90,7 @@ async def test_a_damaged_snapshot_that_the_node_lacks_is_replaced_by_its_latest(
     assert (await scan(pruned), await bucket.source().snapshot_before(18)) == ("", 18)
 
 
-async def test_old_snapshots_that_appear_later_are_uploaded_once(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_old_snapshots_that_appear_later_are_uploaded_once(bucket, monkeypatch):
     use_ratio(monkeypatch)
     node = await bucket.filled(18)
     await scan(node)
@@ -120,7 +110,7 @@ async def test_old_snapshots_that_appear_later_are_uploaded_once(
     await restarted.sweep(node)
 
 
-async def test_the_older_layout_is_listed_only_in_part(bucket: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_older_layout_is_listed_only_in_part(bucket, monkeypatch):
     node = await bucket.node(chain().bundles, BucketIndex)
     await upload_all(node)
     listings = AsyncMock(wraps=bucket.sizes_after)

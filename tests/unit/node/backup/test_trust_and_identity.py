@@ -1,7 +1,5 @@
 """Nodes and commands reach servers with a private CA, and use workload identity without any fallback."""
 
-from __future__ import annotations
-
 import datetime
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -45,7 +43,7 @@ def manifests(ca: str) -> list[tuple[str, object]]:
     ]
 
 
-async def test_one_exchange_signs_all_requests(cloud: Cloud, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_one_exchange_signs_all_requests(cloud, monkeypatch):
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
     await use_bucket(cloud, cloud.ca)
@@ -55,7 +53,7 @@ async def test_one_exchange_signs_all_requests(cloud: Cloud, monkeypatch: pytest
     assert "Credential=ASIATEMP/" in cloud.requests[0].headers["Authorization"]
 
 
-async def test_expiring_key_is_renewed_with_the_rotated_token(cloud: Cloud, tmp_path: Path) -> None:
+async def test_expiring_key_is_renewed_with_the_rotated_token(cloud, tmp_path):
     cloud.lifetime = datetime.timedelta(minutes=1)
     await use_bucket(cloud, cloud.ca)
     (tmp_path / "token").write_text("second-token")
@@ -67,9 +65,7 @@ async def test_expiring_key_is_renewed_with_the_rotated_token(cloud: Cloud, tmp_
     ("name", "value"),
     [("AWS_ROLE_ARN", ""), ("AWS_WEB_IDENTITY_TOKEN_FILE", ""), ("AWS_WEB_IDENTITY_TOKEN_FILE", "no")],
 )
-async def test_incomplete_identity_fails_before_any_request(
-    cloud: Cloud, monkeypatch: pytest.MonkeyPatch, name: str, value: str
-) -> None:
+async def test_incomplete_identity_fails_before_any_request(cloud, monkeypatch, name, value):
     monkeypatch.setenv(name, value)
     with pytest.raises(NotAvailable, match=name):
         await use_bucket(cloud, cloud.ca)
@@ -77,7 +73,7 @@ async def test_incomplete_identity_fails_before_any_request(
 
 
 @pytest.mark.parametrize(("status", "cause"), [(403, "403 AccessDenied"), (200, "token service returned an invalid")])
-async def test_failed_exchange_is_explained_without_the_token(cloud: Cloud, status: int, cause: str) -> None:
+async def test_failed_exchange_is_explained_without_the_token(cloud, status, cause):
     cloud.refusal = status, "<Error><Code>AccessDenied</Code><Message>first-token</Message></Error>"
     with pytest.raises(NotAvailable, match=cause) as caught:
         await use_bucket(cloud, cloud.ca)
@@ -87,9 +83,7 @@ async def test_failed_exchange_is_explained_without_the_token(cloud: Cloud, stat
 
 @pytest.mark.slow
 @pytest.mark.parametrize("refusal", [(400, "Throttling"), (400, "IDPCommunicationError"), (503, ""), None])
-async def test_temporary_failure_of_the_token_service_is_retried(
-    cloud: Cloud, monkeypatch: pytest.MonkeyPatch, refusal: tuple[int, str] | None
-) -> None:
+async def test_temporary_failure_of_the_token_service_is_retried(cloud, monkeypatch, refusal):
     if refusal is None:  # the connection fails during a renewal
         cloud.lifetime = datetime.timedelta(minutes=1)
         await use_bucket(cloud, cloud.ca)
@@ -110,28 +104,28 @@ async def test_temporary_failure_of_the_token_service_is_retried(
 @pytest.mark.parametrize(
     ("region", "domain"), [("eu-west-1", "com"), ("cn-north-1", "com.cn"), ("eusc-de-east-1", "eu")]
 )
-def test_token_service_is_in_the_partition_of_the_region(region: str, domain: str) -> None:
+def test_token_service_is_in_the_partition_of_the_region(region, domain):
     identity = find_identity({"AWS_ROLE_ARN": "role", "AWS_WEB_IDENTITY_TOKEN_FILE": "token"}, region)
     assert identity.endpoint == f"https://sts.{region}.amazonaws.{domain}"
 
 
-def test_missing_variables_may_need_a_new_pod() -> None:
+def test_missing_variables_may_need_a_new_pod():
     with pytest.raises(WorkloadIdentityError, match="delete the pod"):
         find_identity({}, "eu-west-1")
 
 
-def test_region_cannot_select_another_token_service() -> None:
+def test_region_cannot_select_another_token_service():
     with pytest.raises(WorkloadIdentityError, match="not an AWS region"):
         find_identity({"AWS_ROLE_ARN": "role", "AWS_WEB_IDENTITY_TOKEN_FILE": "token"}, "localhost/")
 
 
-async def test_bundle_adds_to_the_system_roots(cloud: Cloud, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_bundle_adds_to_the_system_roots(cloud, tmp_path, monkeypatch):
     (tmp_path / "system.pem").write_text(cloud.ca)
     monkeypatch.setenv("SSL_CERT_FILE", str(tmp_path / "system.pem"))
     await use_bucket(cloud, create_certificates()[0])
 
 
-async def test_sink_follows_changes_of_the_bundle(cloud: Cloud, tmp_path: Path) -> None:
+async def test_sink_follows_changes_of_the_bundle(cloud, tmp_path):
     (tmp_path / CA_BUNDLE_FILE).write_text(cloud.ca)
     await _post(cloud.url, b"{}", {}, 60_000, secrets=tmp_path)
     for content, cause in ((create_certificates()[0], "not trusted.*caBundle"), ("text", "no certificate")):
@@ -142,9 +136,7 @@ async def test_sink_follows_changes_of_the_bundle(cloud: Cloud, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("from_variable", [False, True])
-async def test_restore_command_reaches_the_bucket(
-    cloud: Cloud, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, from_variable: bool
-) -> None:
+async def test_restore_command_reaches_the_bucket(cloud, tmp_path, monkeypatch, from_variable):
     if from_variable:
         (tmp_path / "ca.pem").write_text(cloud.ca)
         monkeypatch.setenv("AWS_CA_BUNDLE", str(tmp_path / "ca.pem"))
@@ -155,13 +147,13 @@ async def test_restore_command_reaches_the_bucket(
     assert cloud.requests
 
 
-def test_bundle_may_have_comments_a_bom_and_crlf() -> None:
+def test_bundle_may_have_comments_a_bom_and_crlf():
     ca, _ = create_certificates()
     parsed = parse_documents(manifests(f"\ufeff# Zürich\n{ca}\n{ca}".replace("\n", "\r\n")))
     assert (parsed.secrets, parsed.notices) == ({CA_BUNDLE_FILE: (ca * 2).encode()}, ())
 
 
-def test_invalid_bundle_is_refused() -> None:
+def test_invalid_bundle_is_refused():
     ca, with_key = create_certificates()
     for content in ("", with_key, ca + ca[:200], ca + ca[:100] + ca[200:], ca.replace("M", "ü")):
         with pytest.raises(RefusedManifests, match="caBundle"):

@@ -1,7 +1,5 @@
 """Storage nodes upload the data that the bucket is missing, and read from the bucket the data that no peer has."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import logging
@@ -13,7 +11,6 @@ from unittest.mock import Mock
 import obstore
 import pytest
 from obstore.store import MemoryStore
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.bucket.layout import blob_name
 from agentworld_client.bucket.object_store import ObjectStore
@@ -108,9 +105,7 @@ def held(node: RunningNode) -> set[str]:
 
 @pytest.mark.slow
 @old_layout
-async def test_existing_blobs_and_then_new_blocks_are_uploaded(
-    alone: MemoryWorld, store: MemoryStore, filling: RunningNode
-) -> None:
+async def test_existing_blobs_and_then_new_blocks_are_uploaded(alone, store, filling):
     assert names(store) == held(filling)
     await grow(alone, "v0", 10)
     await filling.node.ledger.wait_until_idle()
@@ -121,9 +116,7 @@ async def test_existing_blobs_and_then_new_blocks_are_uploaded(
 
 
 @pytest.mark.slow
-async def test_status_names_the_other_worlds_in_the_configured_bucket(
-    store: MemoryStore, filling: RunningNode, tmp_path: Path
-) -> None:
+async def test_status_names_the_other_worlds_in_the_configured_bucket(store, filling, tmp_path):
     async def reported() -> object:
         async with filling.client() as client:
             return (await client.status())["storage"]["bucket_other_worlds"]
@@ -146,7 +139,7 @@ def comparing_always(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.slow
 @pytest.mark.usefixtures("comparing_always")
 @old_layout
-async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: RunningNode) -> None:
+async def test_a_deleted_object_is_uploaded_again(store, filling):
     removed = blob_name(filling.node.ledger.blobs_at(1)[2])
     await store.delete_async(removed)
     await eventually(lambda: removed in names(store), what="the removed object")
@@ -154,9 +147,7 @@ async def test_a_deleted_object_is_uploaded_again(store: MemoryStore, filling: R
 
 @pytest.mark.slow
 @pytest.mark.usefixtures("comparing_always")
-async def test_damage_that_remains_reaches_the_status_and_does_not_stop_uploads(
-    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_damage_that_remains_reaches_the_status_and_does_not_stop_uploads(alone, store, filling, monkeypatch):
     node, put = filling.node, ObjectStore.put
     genesis = f"{node.ledger.genesis_hash}/blobs/{node.ledger.genesis_hash}.gz"
 
@@ -180,9 +171,7 @@ async def test_damage_that_remains_reaches_the_status_and_does_not_stop_uploads(
 
 
 @pytest.mark.slow
-async def test_an_idle_world_reports_a_new_key_that_cannot_write(
-    filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_idle_world_reports_a_new_key_that_cannot_write(filling, tmp_path, monkeypatch):
     bucket, key_file = filling.node.bucket, tmp_path / SPEC.secrets[0].file_name
     monkeypatch.setattr(uploader, "RETRY_SECONDS", 3600.0)
     with monkeypatch.context() as patch:
@@ -195,9 +184,7 @@ async def test_an_idle_world_reports_a_new_key_that_cannot_write(
 
 @pytest.mark.slow
 @both_layouts
-async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket_or_rebuilds_them(
-    store: MemoryStore, filling: RunningNode
-) -> None:
+async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket_or_rebuilds_them(store, filling):
     ledger, content = filling.node.ledger, filling.node.content
     block = ledger.block(1)
     expected = {block.journal_ref: ledger.blob(block.journal_ref)}
@@ -212,9 +199,7 @@ async def test_a_node_without_peers_gets_lost_blobs_from_the_bucket_or_rebuilds_
 
 
 @pytest.mark.slow
-async def test_an_object_with_the_wrong_hash_is_ignored_with_a_warning(
-    store: MemoryStore, filling: RunningNode, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_an_object_with_the_wrong_hash_is_ignored_with_a_warning(store, filling, caplog, text_snapshot):
     blob_id = "ab" * 32
     await store.put_async(f"ab/{blob_id}", b"something else")
     with caplog.at_level(logging.WARNING):
@@ -223,9 +208,7 @@ async def test_an_object_with_the_wrong_hash_is_ignored_with_a_warning(
     assert warning == text_snapshot
 
 
-async def test_a_bucket_error_is_reported_and_does_not_block_commits(
-    alone: MemoryWorld, store: MemoryStore, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_bucket_error_is_reported_and_does_not_block_commits(alone, store, tmp_path, text_snapshot):
     (node,) = await alone.start("v0")
     use(node, tmp_path)
     await alone.commit("v0", registrations(3)[1])
@@ -244,15 +227,8 @@ async def test_a_bucket_error_is_reported_and_does_not_block_commits(
     ("layout", "height", "is_damaged"), [("segments", 3, False), ("blobs", 7, True), ("segments", 7, True)]
 )
 async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_them(
-    alone: MemoryWorld,
-    store: MemoryStore,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    height: int,
-    text_snapshot: SnapshotAssertion,
-    *,
-    is_damaged: bool,
-) -> None:
+    alone, store, tmp_path, monkeypatch, height, text_snapshot, *, is_damaged
+):
     restore_quickly(monkeypatch)
     (node,) = await alone.start("v0")
     known = await back_up_blocks(alone, store, height)
@@ -279,13 +255,8 @@ async def test_a_node_without_blocks_restores_from_the_bucket_if_no_peer_has_the
 @pytest.mark.slow
 @both_layouts
 async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
-    alone: MemoryWorld,
-    store: MemoryStore,
-    filling: RunningNode,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+    alone, store, filling, tmp_path, monkeypatch, text_snapshot
+):
     restore_quickly(monkeypatch)
     held = asyncio.Event()
     monkeypatch.setattr(backfill.HistoryFetcher, "complete", lambda _: held.wait())
@@ -313,9 +284,7 @@ async def test_new_blocks_are_uploaded_before_the_backfill_finishes(
 
 @pytest.mark.slow
 @both_layouts
-async def test_a_node_uploads_its_last_blocks_at_shutdown(
-    alone: MemoryWorld, store: MemoryStore, filling: RunningNode, tmp_path: Path
-) -> None:
+async def test_a_node_uploads_its_last_blocks_at_shutdown(alone, store, filling, tmp_path):
     use(filling, tmp_path, None)
     await eventually(lambda: not filling.node.bucket.state.is_scanned, what="it leaves the bucket alone")
     await grow(alone, "v0", 10)
@@ -327,13 +296,8 @@ async def test_a_node_uploads_its_last_blocks_at_shutdown(
 
 @pytest.mark.slow
 async def test_an_unresponsive_bucket_does_not_block_shutdown(
-    alone: MemoryWorld,
-    store: MemoryStore,
-    filling: RunningNode,
-    monkeypatch: pytest.MonkeyPatch,
-    caplog: pytest.LogCaptureFixture,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+    alone, store, filling, monkeypatch, caplog, text_snapshot
+):
     monkeypatch.setattr(node_module, "FINAL_UPLOAD_TIMEOUT_SECONDS", 0.05)
     silent = asyncio.Event()
     monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
@@ -347,12 +311,8 @@ async def test_an_unresponsive_bucket_does_not_block_shutdown(
 @pytest.mark.slow
 @both_layouts
 async def test_the_backup_is_incomplete_once_uploads_exceed_the_maximum_lag(
-    alone: MemoryWorld,
-    store: MemoryStore,
-    filling: RunningNode,
-    monkeypatch: pytest.MonkeyPatch,
-    text_snapshot: SnapshotAssertion,
-) -> None:
+    alone, store, filling, monkeypatch, text_snapshot
+):
     monkeypatch.setattr(node_module, "FINAL_UPLOAD_TIMEOUT_SECONDS", 0.05)  # the bucket is still silent at the teardown
     silent = asyncio.Event()
     monkeypatch.setattr(ObjectStore, "put", lambda *_: silent.wait())
@@ -376,9 +336,7 @@ async def back_up_blocks(world: MemoryWorld, store: MemoryStore, height: int) ->
 
 
 @pytest.mark.slow
-async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new_bucket(
-    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new_bucket(store, tmp_path, monkeypatch):
     restore_quickly(monkeypatch)
     monkeypatch.setattr(validator, "UNREACHABLE_TIMEOUT_SECONDS", 0.05)
     new, other = MemoryStore(), dataclasses.replace(SPEC, prefix="since-6")
@@ -409,13 +367,8 @@ async def test_a_point_in_time_restore_ignores_later_blocks_and_uploads_to_a_new
 @pytest.mark.slow
 @pytest.mark.parametrize("reason", ["recovery point", "key backup", "members", "shutdown"])
 async def test_blocks_wait_without_requests_until_there_is_a_reason_to_write(
-    alone: MemoryWorld,
-    store: MemoryStore,
-    filling: RunningNode,
-    tmp_path: Path,
-    monkeypatch: pytest.MonkeyPatch,
-    reason: str,
-) -> None:
+    alone, store, filling, tmp_path, monkeypatch, reason
+):
     use(filling, tmp_path, recovery_point_ms=HOUR_MS)
     bucket, polls = filling.node.bucket, list[object]()
     with monkeypatch.context() as patch:
@@ -441,8 +394,8 @@ async def test_blocks_wait_without_requests_until_there_is_a_reason_to_write(
 
 @pytest.mark.slow
 async def test_a_block_that_is_committed_while_the_node_connects_waits_for_the_recovery_point(
-    alone: MemoryWorld, filling: RunningNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+    alone, filling, tmp_path, monkeypatch
+):
     """Otherwise a restored copy would write its first block before the running original writes its older ones."""
 
     async def commit_meanwhile(_store: ObjectStore) -> list[str]:
@@ -465,9 +418,7 @@ async def change_directory(running: RunningNode, **changes: Any) -> None:
 
 
 @pytest.mark.slow
-async def test_segments_start_with_the_upgrade_to_protocol_version_6(
-    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_segments_start_with_the_upgrade_to_protocol_version_6(store, tmp_path, monkeypatch):
     parameters = dataclasses.replace(PARAMETERS, leaseless=True, rules=5)
     write_key(tmp_path)
     async with memory_world(Material(tmp_path, validators=("v0",), parameters=parameters)) as world:
@@ -506,9 +457,7 @@ def store_knows(store: MemoryStore, block_hash: str | None) -> bool:
 
 
 @pytest.mark.slow
-async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
-    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(store, tmp_path, monkeypatch):
     restore_quickly(monkeypatch)
     async with memory_world(Material(tmp_path)) as world:
         known = await back_up_blocks(world, store, 7)
@@ -526,9 +475,7 @@ async def test_validators_that_all_lost_their_blocks_recover_from_the_bucket(
 
 
 @pytest.mark.slow
-async def test_blocks_newer_than_the_bucket_survive_if_their_holder_returns_late(
-    store: MemoryStore, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_blocks_newer_than_the_bucket_survive_if_their_holder_returns_late(store, tmp_path, monkeypatch):
     monkeypatch.setattr(bucket_fallback, "RETRY_DELAY_SECONDS", 0.05)
     async with memory_world(Material(tmp_path)) as world:
         await back_up_blocks(world, store, 3)

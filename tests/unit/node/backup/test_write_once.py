@@ -1,12 +1,9 @@
 """A backup needs no overwriting, and a copy that was made during its writes can be restored."""
 
-from __future__ import annotations
-
 import asyncio
 import zlib
 from collections import Counter
 from contextlib import closing
-from pathlib import Path
 from unittest.mock import AsyncMock, Mock
 
 import pytest
@@ -60,9 +57,7 @@ async def damage(bucket: Bucket, part: str) -> None:
         await bucket._store.put_async(path, bytes(len(await bucket.get(path))))
 
 
-async def test_appends_restarts_and_scans_write_no_object_twice(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_appends_restarts_and_scans_write_no_object_twice(bucket, monkeypatch):
     versions = Counter[str]()
 
     async def count(name: str) -> None:
@@ -76,9 +71,7 @@ async def test_appends_restarts_and_scans_write_no_object_twice(
 
 
 @pytest.mark.parametrize("heights", [(6, 6, 6, 6), (4, 5, 6, 7), (12, 7, 10, 4)])
-async def test_nodes_that_race_confirm_all_blocks_and_can_all_continue(
-    locked: Bucket, heights: tuple[int, ...]
-) -> None:
+async def test_nodes_that_race_confirm_all_blocks_and_can_all_continue(locked, heights):
     nodes = [await locked.filled() for _ in heights]
     await asyncio.gather(*(node.upload_through(height) for node, height in zip(nodes, heights, strict=True)))
     assert (await locked.source().segments.end())[0].height == max(heights)
@@ -88,7 +81,7 @@ async def test_nodes_that_race_confirm_all_blocks_and_can_all_continue(
     assert not await locked.paths(".repair")
 
 
-async def test_other_bytes_for_the_same_blocks_need_no_repair(locked: Bucket, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_other_bytes_for_the_same_blocks_need_no_repair(locked, monkeypatch):
     late = await locked.filled()
     await locked.filled(6)
     use_another_zlib(monkeypatch)
@@ -96,7 +89,7 @@ async def test_other_bytes_for_the_same_blocks_need_no_repair(locked: Bucket, mo
     assert (late.height, await locked.paths(".repair")) == (6, [])
 
 
-async def test_a_node_that_has_ended_at_another_block_follows_its_rival(bucket: Bucket) -> None:
+async def test_a_node_that_has_ended_at_another_block_follows_its_rival(bucket):
     rival, node = await bucket.filled(), await bucket.filled()
     await rival.upload_through(2)
     await node.upload_through(4)
@@ -107,7 +100,7 @@ async def test_a_node_that_has_ended_at_another_block_follows_its_rival(bucket: 
 
 
 @pytest.mark.parametrize("part", ["/000000000017-", "/002.first", "/blocks/", "/blobs/", "/directories/"])
-async def test_a_damaged_object_gets_one_replacement(locked: Bucket, part: str) -> None:
+async def test_a_damaged_object_gets_one_replacement(locked, part):
     node = await locked.filled(3, 18)
     await node.upload_documents()
     directories = await locked.source().directories()
@@ -127,7 +120,7 @@ async def test_a_damaged_object_gets_one_replacement(locked: Bucket, part: str) 
 
 
 @pytest.mark.quick
-async def test_pruning_repairs_segments_and_tables_a_limited_number_of_times(locked: Bucket) -> None:
+async def test_pruning_repairs_segments_and_tables_a_limited_number_of_times(locked):
     node = await locked.filled(8)
     for _ in range(MAX_REPLACEMENTS):
         await damage(locked, "/000000000001-")
@@ -141,7 +134,7 @@ async def test_pruning_repairs_segments_and_tables_a_limited_number_of_times(loc
         await verify_segments(node.ledger, locked, heights=range(1, 9))
 
 
-async def test_index_pages_ask_for_the_upgrade_that_continues_the_backup(locked: Bucket) -> None:
+async def test_index_pages_ask_for_the_upgrade_that_continues_the_backup(locked):
     old = await locked.node(chain().bundles, BucketIndex)
     await old.upload_through(3)
     with pytest.raises(OverwriteRefused, match=r"spec\.governance\.rules"):
@@ -150,7 +143,7 @@ async def test_index_pages_ask_for_the_upgrade_that_continues_the_backup(locked:
     assert await locked.restored() == chain().bundles
 
 
-async def test_a_head_without_confirmations_is_followed_and_left_alone(locked: Bucket) -> None:
+async def test_a_head_without_confirmations_is_followed_and_left_alone(locked):
     node = await locked.filled()
     marker = head_name(node.ledger.genesis_hash)
     for first, last in ((1, 5), (6, 7)):
@@ -165,7 +158,7 @@ async def test_a_head_without_confirmations_is_followed_and_left_alone(locked: B
 
 
 @pytest.mark.parametrize("lost", ["/000000000018-", "/000/002/", "/segments/"])
-async def test_a_lost_end_is_an_error_and_no_node_trusts_its_confirmations(locked: Bucket, lost: str) -> None:
+async def test_a_lost_end_is_an_error_and_no_node_trusts_its_confirmations(locked, lost):
     await locked.filled(3, 17, 18)
     await locked.lose(lost)
     with pytest.raises(NotFound, match="no segment with block"):
@@ -178,7 +171,7 @@ async def test_a_lost_end_is_an_error_and_no_node_trusts_its_confirmations(locke
     assert await locked.restored() == chain().bundles
 
 
-async def test_a_listing_in_name_order_has_no_confirmation_without_its_segment(bucket: Bucket) -> None:
+async def test_a_listing_in_name_order_has_no_confirmation_without_its_segment(bucket):
     node = await bucket.filled()
     for height in (3, 8, 10, 12):
         before = await bucket.paths("/segments")
@@ -186,7 +179,7 @@ async def test_a_listing_in_name_order_has_no_confirmation_without_its_segment(b
         assert [path.endswith(".gz") for path in await bucket.paths("/segments") if path not in before] == [False, True]
 
 
-async def test_a_page_that_was_copied_too_early_ends_the_restore_with_a_warning(bucket: Bucket) -> None:
+async def test_a_page_that_was_copied_too_early_ends_the_restore_with_a_warning(bucket):
     await (await bucket.filled(3, 12, 18)).upload_documents()
     await bucket.lose("/000000000013-")
     assert (await find_restore_point(bucket.source(), height=None, identity=None)).height == 18, "this is a loss"
@@ -200,9 +193,7 @@ async def test_a_page_that_was_copied_too_early_ends_the_restore_with_a_warning(
 
 @pytest.mark.quick
 @pytest.mark.parametrize("fault", ["lost", "corrupt"])
-async def test_a_node_starts_from_an_earlier_snapshot_if_the_copy_lacks_the_last(
-    bucket: Bucket, tmp_path: Path, fault: str
-) -> None:
+async def test_a_node_starts_from_an_earlier_snapshot_if_the_copy_lacks_the_last(bucket, tmp_path, fault):
     await (await bucket.filled(18)).upload_documents()
     (chunk_id,) = await bucket.source().chunk_ids(chain().bundles[17].block.snapshot_ref)
     await (bucket.lose(chunk_id) if fault == "lost" else damage(bucket, chunk_id))
@@ -219,9 +210,7 @@ async def test_a_node_starts_from_an_earlier_snapshot_if_the_copy_lacks_the_last
         assert ledger.height == 15
 
 
-async def test_blobs_that_were_copied_too_early_end_the_restore_with_a_warning(
-    bucket: Bucket, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_blobs_that_were_copied_too_early_end_the_restore_with_a_warning(bucket, monkeypatch):
     node = await bucket.filled(6)
     await node.upload_documents()
     ledger, copied = node.ledger, await bucket.paths("/blobs/")

@@ -1,10 +1,7 @@
 """The beat (a periodic timer event) triggers blocks on schedule, regardless of the wall clock."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
 
 import pytest
 
@@ -38,9 +35,7 @@ def a_chain(*, listens: bool = True) -> Chain:
     return Chain(genesis, sandbox=sandbox)
 
 
-async def test_a_due_beat_produces_a_valid_block_even_if_the_wall_clock_is_wrong(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_due_beat_produces_a_valid_block_even_if_the_wall_clock_is_wrong(tmp_path, monkeypatch):
     monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
     monkeypatch.setattr(clock, "unix_ms", lambda: -3_600_000)  # an hour before the genesis
     monkeypatch.setattr(executor_module, "unix_ms", clock.unix_ms)
@@ -66,7 +61,7 @@ async def test_a_due_beat_produces_a_valid_block_even_if_the_wall_clock_is_wrong
                 await one.ledger.apply(bundle)
 
 
-async def test_a_beat_is_due_immediately_after_a_downtime_longer_than_its_interval() -> None:
+async def test_a_beat_is_due_immediately_after_a_downtime_longer_than_its_interval():
     timer, told = BeatTimer(), asyncio.Event()
     state = dataclasses.replace(a_chain().state, time_ms=-(10**9))  # the next beat is due in days
     timer.start(state, told.set, passed_ms=2 * 10**9)
@@ -76,7 +71,7 @@ async def test_a_beat_is_due_immediately_after_a_downtime_longer_than_its_interv
     assert timer.due_ms == 0
 
 
-async def test_no_timer_starts_if_no_module_subscribes_to_beats() -> None:
+async def test_no_timer_starts_if_no_module_subscribes_to_beats():
     timer = BeatTimer()
     timer.start(a_chain(listens=False).state, lambda: None, passed_ms=10**9)
     assert timer._timer is None

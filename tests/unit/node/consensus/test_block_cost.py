@@ -1,11 +1,5 @@
 """The messages and disk syncs of a block in a quiet world."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
-import pytest
-
 from agentworld_core.ids import topic
 from agentworld_node.gateway import own_actions
 from agentworld_node.storage.votes_file import VotesFile
@@ -14,9 +8,7 @@ from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
-async def test_a_quiet_block_needs_one_copy_of_an_action_and_one_sync_for_the_proposal(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_quiet_block_needs_one_copy_of_an_action_and_one_sync_for_the_proposal(tmp_path, monkeypatch):
     monkeypatch.setattr(own_actions, "LEADER_FIRST_SECONDS", 600)
     monkeypatch.setattr("agentworld_node.gateway.gateway.REPEAT_SECONDS", 600)
     ada, transactions, heard, put = agent("ada"), [], [], VotesFile.put

@@ -83,9 +83,7 @@ async def busy(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator
 
 
 @pytest.mark.parametrize("late_follower_learns_from", [None, "votes", "block sync"])
-async def test_followers_execute_a_large_block_before_it_is_proposed(
-    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch, late_follower_learns_from: str | None
-) -> None:
+async def test_followers_execute_a_large_block_before_it_is_proposed(busy, monkeypatch, late_follower_learns_from):
     late = busy.followers[0]
     if late_follower_learns_from == "block sync":
         monkeypatch.setattr(late.validator, "_receive_proposal", AsyncMock(return_value=None))
@@ -116,9 +114,7 @@ async def test_followers_execute_a_large_block_before_it_is_proposed(
 
 
 @pytest.mark.parametrize("lie", ["order", "time", "unknown action", "duplicate action"])
-async def test_a_false_preview_is_discarded_and_the_block_is_committed(
-    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch, lie: str
-) -> None:
+async def test_a_false_preview_is_discarded_and_the_block_is_committed(busy, monkeypatch, lie):
     publish_preview = busy.leader.executor.publish_preview
 
     async def publish_a_lie(preview: BlockPreview) -> None:
@@ -136,7 +132,7 @@ async def test_a_false_preview_is_discarded_and_the_block_is_committed(
         assert 'agentworld_block_previews_total{outcome="discarded"}' in node.metrics.page()
 
 
-async def test_only_the_first_preview_of_the_proposer_is_executed(busy: BusyWorld) -> None:
+async def test_only_the_first_preview_of_the_proposer_is_executed(busy):
     target, other = busy.followers[:2]
     chain = target.ledger.chain
     for number, (sender, delay_ms) in enumerate([(other, 1), (busy.leader, 2), (busy.leader, 3)], 1):
@@ -147,35 +143,27 @@ async def test_only_the_first_preview_of_the_proposer_is_executed(busy: BusyWorl
     assert target.executor.previews._attempt.preview.timestamp_ms == chain.time_ms + 2
 
 
-async def test_deferred_actions_survive_the_loss_of_their_gateway_and_the_leader(
-    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_deferred_actions_survive_the_loss_of_their_gateway_and_the_leader(busy, monkeypatch):
     actions = await busy.defer_unproposed(monkeypatch)
     await busy.world.nodes[busy.leader.config.node_id].kill()
     await busy.committed(actions)
 
 
-async def test_followers_admit_deferred_actions_once_the_world_is_no_longer_busy(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_followers_admit_deferred_actions_once_the_world_is_no_longer_busy(tmp_path, monkeypatch):
     async with busy_world(tmp_path) as busy:
         await busy.defer_unproposed(monkeypatch)
         await asyncio.sleep(deferred_module.STALL_MS / 1000 + 2 * gossip_admission.DEFERRED_POLL_SECONDS)
         assert [len(node.mempool) for node in busy.followers] == [COUNT] * 3
 
 
-async def test_deferred_actions_that_the_leader_ignores_are_committed(
-    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_deferred_actions_that_the_leader_ignores_are_committed(busy, monkeypatch):
     """The followers time out against the leader although their mempools are empty."""
     shorten_timeouts(busy.world)
     actions = await busy.defer_unproposed(monkeypatch)
     await busy.committed(actions)
 
 
-async def test_a_clean_stop_saves_the_deferred_actions_or_only_its_own_if_verification_fails(
-    busy: BusyWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_clean_stop_saves_the_deferred_actions_or_only_its_own_if_verification_fails(busy, monkeypatch):
     actions, other = await busy.defer_unproposed(monkeypatch), busy.followers[1]
     await busy.world.nodes[other.config.node_id].stop()
     assert [saved.action for saved in other.mempool_persistence.file.load()] == actions

@@ -1,12 +1,9 @@
 """Compact proposals (offers): fetching their batches from peers, and rejecting invalid offers."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import random
 from collections.abc import AsyncIterator
-from pathlib import Path
 
 import pytest
 
@@ -34,7 +31,7 @@ from tests.unit.core.consensus.bench import R, proposal
 from tests.unit.core.membership.worlds import WORLD
 from tests.unit.node.consensus.test_validator import ScriptedValidator, refused, world
 from tests.unit.node.material import PARAMETERS, Material, agent, signer
-from tests.unit.node.running import PATIENCE, MemoryWorld, memory_world
+from tests.unit.node.running import PATIENCE, memory_world
 from tests.waiting import eventually
 
 __all__ = ["world"]
@@ -129,7 +126,7 @@ async def in_pieces(_peer_id: str, _payload: bytes) -> bytes:
 
 
 class TestExchange:
-    async def test_an_offered_batch_is_fetched_once_delivered_and_served(self, it: Exchange) -> None:
+    async def test_an_offered_batch_is_fetched_once_delivered_and_served(self, it):
         offer = large()
         it.answer("pa", right)
         it.exchange.receive_offer("pa", offer)
@@ -147,9 +144,7 @@ class TestExchange:
         ("handler", "is_wrong"),
         [(nothing, False), (refusing, False), (silent, False), (too_much, True), (another, True), (in_pieces, True)],
     )
-    async def test_another_member_is_asked_if_the_offering_peer_does_not_deliver(
-        self, it: Exchange, handler: RequestHandler, is_wrong: bool
-    ) -> None:
+    async def test_another_member_is_asked_if_the_offering_peer_does_not_deliver(self, it, handler, is_wrong):
         it.answer("pa", handler)
         it.answer("pb", right)
         it.answer("stranger", right)
@@ -161,7 +156,7 @@ class TestExchange:
             with pytest.raises(HashMismatch):
                 it.exchange.receive_offer("pa", large())
 
-    async def test_a_peer_that_offers_later_is_asked_while_the_first_is_unresponsive(self, it: Exchange) -> None:
+    async def test_a_peer_that_offers_later_is_asked_while_the_first_is_unresponsive(self, it):
         it.answer("pa", silent)
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
@@ -172,7 +167,7 @@ class TestExchange:
         await eventually(lambda: it.whole)
         assert asyncio.get_running_loop().time() - began < 3
 
-    async def test_a_failed_fetch_is_retried_only_after_a_new_offer(self, it: Exchange) -> None:
+    async def test_a_failed_fetch_is_retried_only_after_a_new_offer(self, it):
         it.answer("pa", refusing)
         it.answer("pb", nothing)
         it.exchange.receive_offer("pa", large())
@@ -183,9 +178,7 @@ class TestExchange:
         it.exchange.receive_offer("pa", large())
         await eventually(lambda: it.whole)
 
-    def test_no_offer_is_created_for_a_small_proposal_or_beyond_the_offer_limits(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    def test_no_offer_is_created_for_a_small_proposal_or_beyond_the_offer_limits(self, monkeypatch):
         network = MemoryHub().network("me")
         exchange = OfferExchange(
             content=BlobExchange(world_id=WORLD, requester=PeerRequester(network)),
@@ -203,7 +196,7 @@ class TestExchange:
                 assert exchange.create_offer(body, size=MAX_FULL_PROPOSAL_BYTES + 1) is None
 
     @pytest.mark.parametrize("serves_content", [False, True])
-    async def test_the_parts_that_an_offer_lists_are_ignored(self, it: Exchange, serves_content: bool) -> None:
+    async def test_the_parts_that_an_offer_lists_are_ignored(self, it, serves_content):
         it.answer("pa", right, protocol=protocol("get_part"))
         if serves_content:
             it.answer("pa", nothing)
@@ -215,7 +208,7 @@ class TestExchange:
 
 
 class TestOffersToNodes:
-    async def test_invalid_offers_are_counted_and_not_fetched(self, world: MemoryWorld) -> None:
+    async def test_invalid_offers_are_counted_and_not_fetched(self, world):
         network = world.network("v3")
         await network.start()
         fourth = ScriptedValidator(world, network)
@@ -258,9 +251,7 @@ class TestOffersToNodes:
         await stranger.stop()
 
 
-async def test_a_proposer_that_serves_no_batches_fails_at_most_its_own_rounds(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_proposer_that_serves_no_batches_fails_at_most_its_own_rounds(tmp_path, monkeypatch):
     """The validators propose in turn."""
     monkeypatch.setattr(offers_module, "MAX_FULL_PROPOSAL_BYTES", 1024)
     leaseless = dataclasses.replace(PARAMETERS, leaseless=True)

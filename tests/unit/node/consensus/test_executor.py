@@ -1,7 +1,5 @@
 """The executor builds and validates blocks on immutable chain states, even while other blocks are committed."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import threading
@@ -9,8 +7,6 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock
-
-import pytest
 
 from agentworld_core.codec import encode
 from agentworld_core.consensus.height import draft_proposal
@@ -74,7 +70,7 @@ def proposed(it: Rig, block: Any, batch: Any) -> ProposalBody:
     return dataclasses.replace(body, proposal=sign(body.proposal, signer(block.proposer_id)))
 
 
-async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action(it: Rig, tmp_path: Path) -> None:
+async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action(it, tmp_path):
     waiting = register("ada")
     it.mempool.add(waiting)
     other_signature = dataclasses.replace(waiting, signature=bytes(64))  # the id does not cover the signature
@@ -85,7 +81,7 @@ async def test_a_proposed_action_is_replaced_only_by_an_identical_pending_action
 
 
 class TestBuilding:
-    async def test_pending_actions_become_a_signed_block_that_other_validators_accept(self, tmp_path: Path) -> None:
+    async def test_pending_actions_become_a_signed_block_that_other_validators_accept(self, tmp_path):
         async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
             mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
             it.mempool.add(register("ada"))
@@ -101,9 +97,7 @@ class TestBuilding:
                 assert await ledger.apply(bundle, execution=execution)
             assert it.ledger.chain.state_root == other.ledger.chain.state_root
 
-    async def test_no_block_is_built_without_work_key_or_lease_or_at_the_wrong_height(
-        self, it: Rig, tmp_path: Path
-    ) -> None:
+    async def test_no_block_is_built_without_work_key_or_lease_or_at_the_wrong_height(self, it, tmp_path):
         holds = True
         maker = executor(it, tmp_path, may_write=lambda: holds)
         assert await maker.build(1, Round(1, 0)) is None
@@ -115,9 +109,7 @@ class TestBuilding:
         it.ledger.revocations.add(statement(signer("a").key_id, "gov"))
         assert await maker.build(1, Round(1, 0)) is None
 
-    async def test_a_slow_block_is_proposed_again_instead_of_being_built_again(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_slow_block_is_proposed_again_instead_of_being_built_again(self, tmp_path, monkeypatch):
         monkeypatch.setattr(builder_module, "DEADLINE_MS", -1)
         async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
             mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
@@ -131,7 +123,7 @@ class TestBuilding:
             wrong = sign(dataclasses.replace(block, state_root="0" * 64), signer("a"))
             assert await theirs.validate(proposed(it, wrong, batch)) is False
 
-    async def test_only_the_newest_waiting_round_is_built_after_a_slow_build(self, it: Rig, tmp_path: Path) -> None:
+    async def test_only_the_newest_waiting_round_is_built_after_a_slow_build(self, it, tmp_path):
         maker = executor(it, tmp_path)
         for number in range(32):  # enough to be built in a thread
             it.mempool.add(register(f"a{number}"))
@@ -148,7 +140,7 @@ class TestBuilding:
         blocks = await asyncio.gather(*builds)
         assert [block is not None for block in blocks] == [True, False, False, True]
 
-    async def test_a_commit_during_a_build_does_not_affect_the_build(self, it: Rig, tmp_path: Path) -> None:
+    async def test_a_commit_during_a_build_does_not_affect_the_build(self, it, tmp_path):
         maker = executor(it, tmp_path)
         it.mempool.add(register("ada"))
         building = asyncio.create_task(maker.build(1, Round(0, 0)))
@@ -158,7 +150,7 @@ class TestBuilding:
         assert made[0].height == 1
         assert await maker.validate(proposed(it, *made)) is None
 
-    async def test_an_expired_membership_directory_is_left_out_of_the_block(self, it: Rig, tmp_path: Path) -> None:
+    async def test_an_expired_membership_directory_is_left_out_of_the_block(self, it, tmp_path):
         maker = executor(it, tmp_path)
         first = it.chain.genesis.directory
         following = next_directory(first, DirectoryChanges(), now_ms=1000)
@@ -170,7 +162,7 @@ class TestBuilding:
         made = await maker.build(1, Round(0, 0))
         assert made[0].directory_change is not None
 
-    async def test_an_idle_world_completes_an_upgrade_of_its_protocol_version(self, tmp_path: Path) -> None:
+    async def test_an_idle_world_completes_an_upgrade_of_its_protocol_version(self, tmp_path):
         chain = Chain(make_genesis(parameters=dataclasses.replace(PARAMETERS, rules=3)))
         async with rig(tmp_path, chain) as it:
             maker = executor(it, tmp_path)
@@ -183,9 +175,7 @@ class TestBuilding:
             assert read_rules(it.ledger.chain.tree) == MAX_PROTOCOL_VERSION
             assert not maker.has_work()
 
-    async def test_a_proposal_fits_into_one_message_even_if_the_world_allows_larger_batches(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_a_proposal_fits_into_one_message_even_if_the_world_allows_larger_batches(self, tmp_path):
         roomy = dataclasses.replace(PARAMETERS, max_batch_bytes=8 * 2**20, max_batch_actions=512)
         chain = Chain(make_genesis(parameters=roomy))
         async with rig(tmp_path, chain) as it:
@@ -201,16 +191,14 @@ class TestBuilding:
 
 
 class TestValidation:
-    async def test_an_invalid_block_is_rejected_and_the_reason_is_logged(
-        self, it: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
-    ) -> None:
+    async def test_an_invalid_block_is_rejected_and_the_reason_is_logged(self, it, tmp_path, caplog):
         judge = executor(it, tmp_path)
         wrong = it.chain.propose_with(lambda block: dataclasses.replace(block, state_root="e" * 64))
         assert await judge.validate(proposed(it, wrong.block, wrong.batch)) is False
         assert "state_root" in caplog.text
         assert await judge.execution_of(wrong.block) is None
 
-    async def test_a_block_that_fails_validation_has_no_execution(self, it: Rig, tmp_path: Path) -> None:
+    async def test_a_block_that_fails_validation_has_no_execution(self, it, tmp_path):
         mine = executor(it, tmp_path)
         it.mempool.add(register("ada"))
         block, batch = await mine.build(1, Round(3, 1))
@@ -219,8 +207,8 @@ class TestValidation:
         assert await mine.execution_of(block) is None
 
     async def test_a_limited_number_of_blocks_with_future_timestamps_wait_for_the_clock(
-        self, it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, it, tmp_path, monkeypatch
+    ):
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
         judge = executor(it, tmp_path)
         now = 0
@@ -235,8 +223,8 @@ class TestValidation:
         assert sum(verdict is not None for verdict in verdicts) == executor_module.MAX_FUTURE_BLOCKS
 
     async def test_after_the_clock_is_set_back_only_the_parent_timestamp_is_accepted_immediately(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, tmp_path, monkeypatch
+    ):
         async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
             it.chain.commit(register("ada"))
             for one in (it, other):
@@ -254,9 +242,7 @@ class TestValidation:
             await eventually(lambda: judge.proposer_ahead == later.block.proposer_id, what="a block that waits")
             waiting.cancel()
 
-    async def test_a_waiting_block_gets_no_verdict_once_its_height_is_committed(
-        self, it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_waiting_block_gets_no_verdict_once_its_height_is_committed(self, it, tmp_path, monkeypatch):
         monkeypatch.setattr(executor_module, "CLOCK_RETRY_SECONDS", 0.01)
         judge = executor(it, tmp_path)
         monkeypatch.setattr(executor_module, "unix_ms", lambda: 0)
@@ -267,7 +253,7 @@ class TestValidation:
         assert await waiting is None
         assert judge.proposer_ahead is None
 
-    async def test_executions_are_kept_only_for_the_latest_blocks(self, it: Rig, tmp_path: Path) -> None:
+    async def test_executions_are_kept_only_for_the_latest_blocks(self, it, tmp_path):
         judge = executor(it, tmp_path)
         for number in range(10):
             bundle = it.chain.propose(register(f"a{number}"))
@@ -278,13 +264,11 @@ class TestValidation:
         assert await judge.execution_of(bundle.block) is None
 
 
-async def test_a_non_member_has_no_signer(it: Rig, tmp_path: Path) -> None:
+async def test_a_non_member_has_no_signer(it, tmp_path):
     assert keyring(it, tmp_path / "keys", name="stranger").signer_at(1) is None
 
 
-async def test_a_block_decided_during_its_validation_is_executed_once(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_block_decided_during_its_validation_is_executed_once(tmp_path, monkeypatch):
     async with rig(tmp_path / "me") as it, rig(tmp_path / "other", it.chain) as other:
         mine, theirs = executor(it, tmp_path / "me"), executor(other, tmp_path / "other")
         it.mempool.add(register("ada"))

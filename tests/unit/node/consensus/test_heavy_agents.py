@@ -1,9 +1,6 @@
 """Running validators throttle a player with expensive calls, and lose none of its actions."""
 
-from __future__ import annotations
-
 import dataclasses
-from pathlib import Path
 
 import pytest
 
@@ -18,8 +15,8 @@ from tests.waiting import eventually
 
 @pytest.mark.parametrize("leaseless", [False, True])
 async def test_a_heavy_player_of_another_gateway_gets_short_turns_from_every_proposer(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys, leaseless: bool
-) -> None:
+    tmp_path, monkeypatch, capsys, leaseless
+):
     # The light agent stays active and the heavy one in debt, however slow the machine is.
     monkeypatch.setattr("agentworld_core.ordering.work_shares.ACTIVE_MS", 10**9)
     monkeypatch.setattr("agentworld_core.ordering.work_shares.REPAID_PER_MS", 0)

@@ -1,10 +1,7 @@
 """Running nodes adapt their rounds to absent members and to proposals that are slow to arrive."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -27,7 +24,7 @@ def set_timeouts(world: MemoryWorld, *names: str, **timeouts: int) -> None:
         engine.settings = dataclasses.replace(engine.settings, timeouts=Timeouts(longest_ms=HOUR_MS, **timeouts))
 
 
-async def test_an_absent_validator_costs_no_timeout_and_gets_its_turns_back(tmp_path: Path) -> None:
+async def test_an_absent_validator_costs_no_timeout_and_gets_its_turns_back(tmp_path):
     ada = agent("ada")
 
     async def commit_block() -> str:
@@ -49,9 +46,7 @@ async def test_an_absent_validator_costs_no_timeout_and_gets_its_turns_back(tmp_
 
 
 @pytest.mark.parametrize("fault", ["clock ahead", "missing key"])
-async def test_a_connected_validator_that_gets_no_block_decided_costs_no_timeout(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str
-) -> None:
+async def test_a_connected_validator_that_gets_no_block_decided_costs_no_timeout(tmp_path, monkeypatch, fault):
     async with memory_world(Material(tmp_path, parameters=LEASELESS)) as world:
         faulty = world.nodes["v1"].node
         plan = faulty.executor.builder.plan
@@ -79,8 +74,8 @@ async def test_a_connected_validator_that_gets_no_block_decided_costs_no_timeout
     ids=["trickles", "silent"],
 )
 async def test_a_proposer_cannot_hold_its_round_with_an_unfinished_message(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, silent_ms: int, grace_seconds: float
-) -> None:
+    tmp_path, monkeypatch, silent_ms, grace_seconds
+):
     monkeypatch.setattr(validator_module, "PROPOSAL_GRACE_SECONDS", grace_seconds)
     async with memory_world(Material(tmp_path, parameters=LEASELESS), start=False) as world:
         mute = world.network("v1")
@@ -95,7 +90,7 @@ async def test_a_proposer_cannot_hold_its_round_with_an_unfinished_message(
         await mute.stop()
 
 
-async def test_a_proposal_that_is_still_arriving_is_awaited_and_not_sent_in_full_again(tmp_path: Path) -> None:
+async def test_a_proposal_that_is_still_arriving_is_awaited_and_not_sent_in_full_again(tmp_path):
     proposals, offers = topic("aurora", "consensus.proposal"), topic("aurora", "consensus.offer")
     async with memory_world(Material(tmp_path, parameters=LEASELESS)) as world:
         for name in OTHERS:

@@ -1,7 +1,5 @@
 """Running nodes survive actions and beats that cannot be executed, and report them to the sender and the operator."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from collections.abc import AsyncIterator
@@ -70,7 +68,7 @@ def beats(world: MemoryWorld) -> int:
     return BeatRecord.read(world.nodes["g0"].node.ledger.chain.tree).beat
 
 
-async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: Path) -> None:
+async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path):
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         actions = [ada.act("job.run", cost) for cost in ({}, {"fail": True}, {})]
         before, failed, after = await client.submit(actions, wait=True)
@@ -89,7 +87,7 @@ async def test_an_action_that_raises_is_set_aside_with_its_successor(tmp_path: P
         assert 'agentworld_actions_set_aside_total{cause="error",module="jobs"}' in pages
 
 
-async def test_followers_confirm_a_failing_action_without_waiting_for_their_turn(tmp_path: Path) -> None:
+async def test_followers_confirm_a_failing_action_without_waiting_for_their_turn(tmp_path):
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         leader = world.leader()
         (result,) = await client.submit([ada.act("job.run", {"fail": True})], wait=True)
@@ -97,9 +95,7 @@ async def test_followers_confirm_a_failing_action_without_waiting_for_their_turn
         assert world.nodes["g0"].node.leader() == (leader, 1), "no other validator has had to lead"
 
 
-async def test_more_successors_than_a_notice_holds_are_all_set_aside(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_more_successors_than_a_notice_holds_are_all_set_aside(tmp_path, monkeypatch):
     monkeypatch.setattr("agentworld_core.ledger.dispute_notices.MAX_SUBJECTS", 4)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         actions = [ada.act("job.run", {"fail": number == 0}) for number in range(20)]
@@ -107,9 +103,7 @@ async def test_more_successors_than_a_notice_holds_are_all_set_aside(
         assert [result["error"]["reason"] for result in results] == ["error", *["earlier_action"] * 19]
 
 
-async def test_submit_all_sends_nothing_after_an_action_that_was_set_aside(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_submit_all_sends_nothing_after_an_action_that_was_set_aside(tmp_path, monkeypatch):
     monkeypatch.setattr("agentworld_client.submit.SUBMIT_CHUNK", 1)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         ada._clock = lambda: 0  # the validators then cannot tell when an action was signed
@@ -117,7 +111,7 @@ async def test_submit_all_sends_nothing_after_an_action_that_was_set_aside(
         assert [result["error"]["reason"] for result in results] == ["error", "earlier_action"]
 
 
-async def test_a_resubmitted_failing_action_is_reported_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_resubmitted_failing_action_is_reported_again(tmp_path, monkeypatch):
     monkeypatch.setattr(gossip_admission, "LATE_COPY_MS", 100)
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.2)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
@@ -128,9 +122,7 @@ async def test_a_resubmitted_failing_action_is_reported_again(tmp_path: Path, mo
             await eventually(lambda: not any(len(running.node.mempool) for running in world.nodes.values()))
 
 
-async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_late_gossip_copy_does_not_readmit_an_action_that_was_set_aside(tmp_path, monkeypatch):
     """Otherwise the follower would wait for a block that never comes, and as a leader it would commit the action.
 
     By then, the sender has already been told that the action failed.
@@ -153,7 +145,7 @@ async def publish_notice(world: MemoryWorld, author_id: str, omission: Omission)
     await eventually(lambda: heard)
 
 
-async def test_only_a_well_formed_notice_of_the_proposer_about_a_beat_counts(tmp_path: Path) -> None:
+async def test_only_a_well_formed_notice_of_the_proposer_about_a_beat_counts(tmp_path):
     async with costly_world(tmp_path, beat_ms=3_600_000) as (world, ada, _):
         gateway, action, omission = world.nodes["g0"].node, ada.act("job.run", {}), Omission(None, "clock", True)
         proposer_id = gateway.ledger.block(gateway.ledger.height).proposer_id
@@ -178,7 +170,7 @@ async def test_only_a_well_formed_notice_of_the_proposer_about_a_beat_counts(tmp
         assert receiver.executor.disputes.is_idle
 
 
-async def test_a_failing_beat_is_postponed_until_it_works_again(tmp_path: Path) -> None:
+async def test_a_failing_beat_is_postponed_until_it_works_again(tmp_path):
     async with costly_world(tmp_path, beat_ms=200) as (world, ada, beat), world.nodes["g0"].client() as client:
         beat["fail"] = True
         await eventually(lambda: all(running.node.executor.beat.is_postponed for running in world.nodes.values()))
@@ -194,7 +186,7 @@ async def test_a_failing_beat_is_postponed_until_it_works_again(tmp_path: Path) 
         assert (await client.status())["proposer"]["beat_problem"] == ""
 
 
-async def test_actions_get_their_own_blocks_between_beats_that_use_all_fuel(tmp_path: Path) -> None:
+async def test_actions_get_their_own_blocks_between_beats_that_use_all_fuel(tmp_path):
     """A beat is due in every block, so the actions would starve if the proposer never delayed one."""
     async with costly_world(tmp_path, beat_ms=100, block_interval_ms=250) as (world, ada, beat):
         beat["fuel"] = ALL_FUEL
@@ -204,9 +196,7 @@ async def test_actions_get_their_own_blocks_between_beats_that_use_all_fuel(tmp_
         assert beats(world) > last_beat
 
 
-async def test_a_leader_that_keeps_failing_hands_over_the_lease(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_leader_that_keeps_failing_hands_over_the_lease(tmp_path, monkeypatch):
     monkeypatch.setattr(pacing, "SLOW_FOR_MS", 0)
     async with costly_world(tmp_path) as (world, ada, _), world.nodes["g0"].client() as client:
         while not total(world, "agentworld_writer_step_downs_total"):
@@ -217,7 +207,7 @@ async def test_a_leader_that_keeps_failing_hands_over_the_lease(
         assert (await world.commit("g0", [ada.act("job.run", {})]))[0]["ok"]
 
 
-async def test_a_validator_votes_for_a_block_that_it_finishes_after_the_propose_timeout(tmp_path: Path) -> None:
+async def test_a_validator_votes_for_a_block_that_it_finishes_after_the_propose_timeout(tmp_path):
     async with costly_world(tmp_path) as (world, ada, _):
         shorten_timeouts(world)
         finish, leader = threading.Event(), world.leader()

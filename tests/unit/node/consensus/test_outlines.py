@@ -1,7 +1,5 @@
 """A node rebuilds the batch of a compact proposal, and downloads only the actions that it lacks."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
@@ -90,9 +88,7 @@ async def members() -> AsyncIterator[list[Member]]:
 
 
 @pytest.mark.parametrize(("known", "missing"), [(ACTIONS, 0), (ACTIONS[::2], 25), (ACTIONS[1:], 1), ((), 50)])
-async def test_only_missing_actions_are_downloaded(
-    members: list[Member], known: tuple[ActionEnvelope, ...], missing: int
-) -> None:
+async def test_only_missing_actions_are_downloaded(members, known, missing):
     me, proposer, _ = members
     me.learn(known)
     proposer.offer_to(me)
@@ -103,14 +99,14 @@ async def test_only_missing_actions_are_downloaded(
 
 
 @pytest.mark.parametrize(("count", "is_compact"), [(MANY_ACTIONS - 1, False), (MANY_ACTIONS, True)])
-async def test_a_small_proposal_is_compact_if_it_has_many_actions(members, count: int, is_compact: bool) -> None:
+async def test_a_small_proposal_is_compact_if_it_has_many_actions(members, count, is_compact):
     actions = tuple(map(agent("ada").act, ["agent.move"] * count, [{"to": [0, 0]}] * count, strict=True))
     body = dataclasses.replace(BODY, batch=dataclasses.replace(BODY.batch, actions=actions))
     assert (members[0].exchange.create_offer(body, size=len(encode(body))) is not None) == is_compact
 
 
 @pytest.mark.parametrize("is_overtaken", [False, True])
-async def test_a_gossiped_outline_saves_the_round_trip(members: list[Member], is_overtaken: bool) -> None:
+async def test_a_gossiped_outline_saves_the_round_trip(members, is_overtaken):
     me, proposer, other = members
     me.learn(ACTIONS)
     proposer.network.serve(GET_BATCH, silent)
@@ -128,7 +124,7 @@ async def test_a_gossiped_outline_saves_the_round_trip(members: list[Member], is
     assert me.network.counters().get("requests_sent", 0) == (1 if is_overtaken else 0)
 
 
-async def test_actions_that_gossip_is_still_delivering_are_not_requested(members: list[Member]) -> None:
+async def test_actions_that_gossip_is_still_delivering_are_not_requested(members):
     me, proposer, _ = members
     me.network.link_overrides["other"] = {"is_receiving": True}
     proposer.offer_to(me)
@@ -138,7 +134,7 @@ async def test_actions_that_gossip_is_still_delivering_are_not_requested(members
     assert await me.downloaded_actions() == 0
 
 
-async def test_a_busy_link_without_the_missing_actions_does_not_block_the_batch(members: list[Member]) -> None:
+async def test_a_busy_link_without_the_missing_actions_does_not_block_the_batch(members):
     me, proposer, _ = members
     me.network.link_overrides["other"] = {"is_receiving": True}
     proposer.offer_to(me)
@@ -150,15 +146,13 @@ async def test_a_busy_link_without_the_missing_actions_does_not_block_the_batch(
     [(500_000, 25_000, 22), (500_000, 1000, 2), (1000, 25_000, 0), (2**60, 500_000, 4)],
     ids=["one large action", "a trickle", "a small action", "an inflated size"],
 )
-def test_other_data_extends_the_wait_by_at_most_the_missing_bytes(
-    missing_bytes: int, bytes_per_second: int, seconds: int
-) -> None:
+def test_other_data_extends_the_wait_by_at_most_the_missing_bytes(missing_bytes, bytes_per_second, seconds):
     wait = GossipWait(missing_bytes)
     waited = next(now for now in range(100) if not wait.lasts(1000 * now, 0, received_bytes=now * bytes_per_second))
     assert waited == seconds
 
 
-async def test_a_forged_pending_action_costs_a_download_but_no_ban(members: list[Member]) -> None:
+async def test_a_forged_pending_action_costs_a_download_but_no_ban(members):
     me, proposer, _ = members
     me.learn((*ACTIONS, dataclasses.replace(ACTIONS[3], signature=bytes(64))))
     proposer.offer_to(me)
@@ -180,7 +174,7 @@ async def garbage(_peer_id: str, _payload: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("handler", [wrong_order, ragged, garbage, silent])
-async def test_a_bad_outline_does_not_keep_the_proposal_from_a_node(members: list[Member], handler) -> None:
+async def test_a_bad_outline_does_not_keep_the_proposal_from_a_node(members, handler):
     me, proposer, other = members
     me.learn(ACTIONS)
     other.network.serve(GET_BATCH, handler)
@@ -189,12 +183,12 @@ async def test_a_bad_outline_does_not_keep_the_proposal_from_a_node(members: lis
     assert await me.downloaded_actions() <= 150
 
 
-def test_an_outline_that_repeats_a_pending_action_is_refused_before_it_is_encoded() -> None:
+def test_an_outline_that_repeats_a_pending_action_is_refused_before_it_is_encoded():
     with pytest.raises(TooLarge):
         rebuild_batch(build_outline(BODY.batch, action_root=ROOT), [ACTIONS[0]] * 4096, action_root=ROOT)
 
 
-async def test_missing_actions_are_not_requested_once_the_height_is_decided(members: list[Member]) -> None:
+async def test_missing_actions_are_not_requested_once_the_height_is_decided(members):
     me, proposer, _ = members
 
     async def decide_and_answer(_peer_id: str, payload: bytes) -> bytes:
@@ -208,7 +202,7 @@ async def test_missing_actions_are_not_requested_once_the_height_is_decided(memb
     assert me.network.counters()["requests_sent"] == 1
 
 
-async def test_the_offer_of_a_proposal_that_arrived_in_full_causes_no_request(members: list[Member]) -> None:
+async def test_the_offer_of_a_proposal_that_arrived_in_full_causes_no_request(members):
     me, proposer, _ = members
     me.exchange.outlines.note_proposal(BODY)
     proposer.offer_to(me)
@@ -217,7 +211,7 @@ async def test_the_offer_of_a_proposal_that_arrived_in_full_causes_no_request(me
 
 
 @pytest.mark.parametrize("positions", [(0, 0), (2, 1), (50,)])
-async def test_repeated_and_unknown_positions_are_refused(members: list[Member], positions: tuple[int, ...]) -> None:
+async def test_repeated_and_unknown_positions_are_refused(members, positions):
     me, proposer, _ = members
     proposer.exchange.outlines.note_proposal(BODY)
     with pytest.raises(RequestFailed, match="ascending"):

@@ -1,7 +1,5 @@
 """Consensus among running nodes, where the test controls one of the four validators."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
@@ -9,7 +7,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import Timeouts
@@ -88,9 +85,7 @@ async def fourth(world: MemoryWorld) -> AsyncIterator[ScriptedValidator]:
 
 
 class TestMessages:
-    async def test_conflicting_votes_are_recorded_as_evidence_once(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_conflicting_votes_are_recorded_as_evidence_once(self, world, fourth):
         await fourth.send(fourth.vote(block="a" * 64), fourth.vote(block="b" * 64))
         await eventually(lambda: all(len(one.node.ledger.evidence) for one in world.nodes.values()))
         node = world.nodes["v0"]
@@ -118,8 +113,8 @@ class TestMessages:
         assert len(node.node.ledger.evidence) == 1
 
     async def test_a_vote_signed_elsewhere_with_the_nodes_own_key_is_reported_in_the_status(
-        self, world: MemoryWorld, fourth: ScriptedValidator, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, world, fourth, text_snapshot
+    ):
         vote = sign(dataclasses.replace(fourth.vote(block="a" * 64), validator_id="v0"), signer("v0"))
         await fourth.send(vote)
         node = world.nodes["v0"]
@@ -130,9 +125,7 @@ class TestMessages:
         node.node.validator._foreign_vote = dataclasses.replace(vote, key_id="0" * 32)
         assert node.node.validator.foreign_vote is None, "no directory trusts that key"
 
-    async def test_invalid_messages_and_those_of_non_members_are_rejected_and_the_others_commit(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_invalid_messages_and_those_of_non_members_are_rejected_and_the_others_commit(self, world, fourth):
         good = fourth.vote()
         for vote in (
             dataclasses.replace(good, signature=bytes(64)),
@@ -173,9 +166,7 @@ class TestMessages:
         assert (head.announcer_id, len(head.certificate.votes)) == ("v0", 3)
 
     @pytest.mark.real_time  # the flood could delay the other nodes through CPU time, which virtual time does not count
-    async def test_a_message_flood_from_a_member_does_not_stop_commits(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_a_message_flood_from_a_member_does_not_stop_commits(self, world, fourth):
         flooding = True
 
         async def flood() -> None:
@@ -195,7 +186,7 @@ class TestMessages:
         for node in world.nodes.values():
             assert len(node.node.validator._inbox) <= 300
 
-    async def test_draining_a_full_inbox_yields_to_other_tasks(self, node: RunningNode) -> None:
+    async def test_draining_a_full_inbox_yields_to_other_tasks(self, node):
         inbox = node.node.validator._inbox
         await eventually(lambda: node.node.engine.view() and len(inbox) == 0)
         for kind in ("vote", "proposal", "offer"):
@@ -207,9 +198,7 @@ class TestMessages:
                 turns += 1
             assert turns >= 200 / INPUTS_PER_YIELD, kind
 
-    async def test_votes_and_previews_for_a_future_height_are_buffered_up_to_a_limit(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_votes_and_previews_for_a_future_height_are_buffered_up_to_a_limit(self, world, fourth):
         node = world.nodes["v0"]
         for attempt in range(50):
             await fourth.send(fourth.vote(height=2, round_=Round(1, attempt)))
@@ -224,9 +213,7 @@ class TestMessages:
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: not node.node.validator._buffered)
 
-    async def test_a_proposal_with_a_tampered_batch_does_not_stop_commits(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_a_proposal_with_a_tampered_batch_does_not_stop_commits(self, world, fourth):
         await world.commit("v0", registrations(1)[1])
         await eventually(lambda: fourth.proposals)
         body = fourth.proposals[0]
@@ -255,9 +242,7 @@ class TestRepeatedProposals:
             await eventually(made.leader, what="a leader")
             yield made
 
-    async def test_a_repeated_proposal_is_decoded_once_and_rejected_after_its_key_is_revoked(
-        self, two: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_repeated_proposal_is_decoded_once_and_rejected_after_its_key_is_revoked(self, two, monkeypatch):
         decoded: list[bytes] = []
 
         def counting(cls: type[Any], data: bytes, **options: Any) -> Any:
@@ -286,9 +271,7 @@ class TestRepeatedProposals:
 
 
 class TestKeys:
-    async def test_votes_signed_with_a_revoked_key_are_rejected_immediately(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_votes_signed_with_a_revoked_key_are_rejected_immediately(self, world, fourth):
         node = world.nodes["v0"]
         async with node.client() as client:
             await client.publish_revocation(revocation(signer("v3").key_id))
@@ -299,9 +282,7 @@ class TestKeys:
         await eventually(lambda: refused(node, "vote") == {"key_revoked": 1})
         await world.commit("v0", registrations(3)[1])
 
-    async def test_blocks_are_committed_across_a_key_rotation(
-        self, world: MemoryWorld, fourth: ScriptedValidator
-    ) -> None:
+    async def test_blocks_are_committed_across_a_key_rotation(self, world, fourth):
         material = world.material
         await world.commit("v0", registrations(1)[1])
         leader = world.nodes[world.leader() or "v0"]
@@ -318,9 +299,7 @@ class TestKeys:
         async with leader.client() as client:
             assert (await client.status())["signing"]["active_key_id"] == signer(name, 2).key_id
 
-    async def test_a_validator_without_a_key_waits_for_one(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_a_validator_without_a_key_waits_for_one(self, tmp_path, text_snapshot):
         material = Material(tmp_path, validators=("v0",))
         (material.node_folder("v0") / "keys" / "g1.pem").unlink()
         async with memory_world(material) as world:
@@ -335,7 +314,7 @@ class TestKeys:
 
 
 class TestVoteRecovery:
-    async def test_a_member_that_does_not_serve_vote_reports_counts_as_silent(self, world: MemoryWorld) -> None:
+    async def test_a_member_that_does_not_serve_vote_reports_counts_as_silent(self, world):
         await world.commit("v0", registrations(1)[1])
         await world.nodes["v0"].stop()
         handlers = world.nodes["v1"].network._server._handlers
@@ -350,14 +329,7 @@ class TestVoteRecovery:
 
 
 class TestTime:
-    async def test_a_leader_whose_clock_is_ahead_is_replaced(
-        self,
-        world: MemoryWorld,
-        fourth: ScriptedValidator,
-        monkeypatch: pytest.MonkeyPatch,
-        caplog: pytest.LogCaptureFixture,
-        text_snapshot: SnapshotAssertion,
-    ) -> None:
+    async def test_a_leader_whose_clock_is_ahead_is_replaced(self, world, fourth, monkeypatch, caplog, text_snapshot):
         """Its blocks are an hour in the future and get no verdict, so the round fails and it yields the lease."""
         shorten_timeouts(world)
         name = world.leader() or ""
@@ -381,7 +353,7 @@ class TestTime:
 
 
 class TestRestart:
-    async def test_validators_resume_from_the_same_head_after_all_are_killed(self, tmp_path: Path) -> None:
+    async def test_validators_resume_from_the_same_head_after_all_are_killed(self, tmp_path):
         async with memory_world(Material(tmp_path)) as world:
             await eventually(world.leader, what="a leader")
             agents, actions = registrations(10)

@@ -1,7 +1,5 @@
 """A follower in a busy world defers the verification of gossip, but answers its clients as if it did not."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -54,7 +52,7 @@ async def follower(it: Rig, monkeypatch: pytest.MonkeyPatch) -> Follower:
     return made
 
 
-async def test_actions_committed_while_deferred_are_never_verified(follower: Follower) -> None:
+async def test_actions_committed_while_deferred_are_never_verified(follower):
     check, moves = HeldCheck(follower.it), [move(name) for name in AGENTS]
     await follower.hear(*moves)
     assert len(follower.it.deferred) == len(moves)
@@ -64,9 +62,7 @@ async def test_actions_committed_while_deferred_are_never_verified(follower: Fol
 
 
 @pytest.mark.parametrize("cause", ["small block", "no block", "old action", "leader"])
-async def test_deferred_actions_enter_the_mempool_in_order(
-    follower: Follower, monkeypatch: pytest.MonkeyPatch, cause: str
-) -> None:
+async def test_deferred_actions_enter_the_mempool_in_order(follower, monkeypatch, cause):
     monkeypatch.setattr(gossip_admission, "DEFERRED_CHUNK", 2)
     waiting = [register("new"), move("new"), move("a1", 2), move("a0", 2), move("a1", 3)]
     await follower.hear(*waiting[:3])
@@ -87,8 +83,8 @@ async def test_deferred_actions_enter_the_mempool_in_order(
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_ACTIONS", 2), ("MAX_BYTES", 2 * len(encode(move("a0"))))])
 async def test_actions_over_the_limit_are_verified_immediately_and_keep_their_order(
-    follower: Follower, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
-) -> None:
+    follower, monkeypatch, limit, value
+):
     monkeypatch.setattr(deferred_module, limit, value)
     moves = [move(name) for name in AGENTS[:3]]
     await follower.hear(*moves[:2])
@@ -97,7 +93,7 @@ async def test_actions_over_the_limit_are_verified_immediately_and_keep_their_or
     assert (len(follower.it.deferred), follower.pooled) == (0, moves)
 
 
-def test_a_slow_execution_extends_the_deferral_but_does_not_restart_it() -> None:
+def test_a_slow_execution_extends_the_deferral_but_does_not_restart_it():
     deferred, entry = DeferredActions(), GossipedAction(move("a0"), "peer-x", 1, 0)
     deferred.note_block(AGENTS, 0)
     deferred.defer([entry], 0)
@@ -107,7 +103,7 @@ def test_a_slow_execution_extends_the_deferral_but_does_not_restart_it() -> None
     assert deferred.is_due(2 * STALL_MS)
 
 
-def test_one_burst_is_deferred_after_each_block() -> None:
+def test_one_burst_is_deferred_after_each_block():
     deferred, burst = DeferredActions(), [GossipedAction(move(name), "peer-x", 1, 0) for name in AGENTS]
     for now_ms in (0, 10 * STALL_MS):
         deferred.note_block([], now_ms)
@@ -118,7 +114,7 @@ def test_one_burst_is_deferred_after_each_block() -> None:
         assert deferred.defer(burst, now_ms + STALL_MS) == burst
 
 
-async def test_a_deferred_action_is_never_reported_as_unknown(follower: Follower) -> None:
+async def test_a_deferred_action_is_never_reported_as_unknown(follower):
     await follower.hear(move("a0"), move("a1"))
     check = HeldCheck(follower.it)
     first = asyncio.create_task(follower.gateway.receipt(move("a0").action_id))
@@ -129,7 +125,7 @@ async def test_a_deferred_action_is_never_reported_as_unknown(follower: Follower
     assert [entry.action for entry in await asyncio.gather(first, during_the_check)] == [move("a0"), move("a1")]
 
 
-async def test_a_client_gets_the_same_answers_as_without_deferring(follower: Follower) -> None:
+async def test_a_client_gets_the_same_answers_as_without_deferring(follower):
     await follower.hear(move("a0"))
     (copy,) = await follower.gateway.submit([move("a0")])
     assert copy.duplicate
@@ -141,7 +137,7 @@ async def test_a_client_gets_the_same_answers_as_without_deferring(follower: Fol
     assert isinstance(after_registration, Accepted)
 
 
-async def test_an_unrelated_request_leaves_the_actions_deferred(follower: Follower) -> None:
+async def test_an_unrelated_request_leaves_the_actions_deferred(follower):
     await follower.hear(move("a0"))
     await follower.gateway.submit([move("a0", 2), register("new")])
     with pytest.raises(NotFound):
@@ -149,7 +145,7 @@ async def test_an_unrelated_request_leaves_the_actions_deferred(follower: Follow
     assert len(follower.it.deferred) == 1
 
 
-async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed(follower: Follower) -> None:
+async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed(follower):
     loser, failing = move("a0", x=2), move("a1", 2)
     await follower.hear(loser, failing)
     await follower.it.commit(*map(move, AGENTS))
@@ -161,7 +157,7 @@ async def test_the_reason_is_reported_when_a_deferred_action_cannot_be_committed
     assert follower.pooled == []
 
 
-async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(follower: Follower) -> None:
+async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(follower):
     """The action may be in one of the missing blocks. A client that got ``nonce_used`` would act twice."""
     old = move("a0", x=2)
     await follower.it.commit(*map(move, AGENTS))
@@ -171,9 +167,7 @@ async def test_a_node_without_the_first_blocks_does_not_report_a_used_nonce(foll
         await follower.gateway.receipt(old.action_id)
 
 
-async def test_a_late_copy_of_an_action_that_was_set_aside_is_not_deferred(
-    follower: Follower, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_late_copy_of_an_action_that_was_set_aside_is_not_deferred(follower, monkeypatch):
     monkeypatch.setattr(gossip_admission, "LATE_COPY_MS", 600_000)
     failing = move("a0")
     follower.gateway.set_aside(failing.action_id, SetAside(Omission(failing.action_id, None, True), "a"))
@@ -181,7 +175,7 @@ async def test_a_late_copy_of_an_action_that_was_set_aside_is_not_deferred(
     assert (len(follower.it.deferred), follower.pooled) == (0, [])
 
 
-async def test_deferred_actions_count_towards_the_limit_of_the_mempool(follower: Follower) -> None:
+async def test_deferred_actions_count_towards_the_limit_of_the_mempool(follower):
     follower.it.mempool.limits = MempoolLimits(max_actions=16)
     await follower.hear(*map(move, AGENTS[:12]))
     assert len(follower.it.deferred) == 12
@@ -189,7 +183,7 @@ async def test_deferred_actions_count_towards_the_limit_of_the_mempool(follower:
     assert [type(result) for result in results] == [Accepted] * 4 + [Busy] * 12
 
 
-async def test_a_forged_action_gets_its_peer_banned_and_is_never_reported(follower: Follower) -> None:
+async def test_a_forged_action_gets_its_peer_banned_and_is_never_reported(follower):
     await follower.hear(forged(move("a0")))
     with pytest.raises(NotFound):
         await follower.gateway.receipt(move("a0").action_id)
@@ -198,7 +192,7 @@ async def test_a_forged_action_gets_its_peer_banned_and_is_never_reported(follow
 
 
 @pytest.mark.parametrize("forgery", [forged(move("a0")), forged(move("a0", x=2))], ids=["same id", "same nonce"])
-async def test_a_forged_action_does_not_block_the_genuine_one(follower: Follower, forgery: ActionEnvelope) -> None:
+async def test_a_forged_action_does_not_block_the_genuine_one(follower, forgery):
     await follower.hear(forgery, peer_id="peer-liar")
     await follower.hear(move("a0"))
     entry = await follower.gateway.receipt(move("a0").action_id)

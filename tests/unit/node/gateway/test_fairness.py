@@ -1,7 +1,5 @@
 """A client with few actions is not starved by a flood, anywhere between a gateway and a validator's batch."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -48,9 +46,7 @@ def next_batch(it: Rig) -> tuple[ActionEnvelope, ...]:
 
 
 @pytest.mark.parametrize(("per_request", "source"), [(1, OTHER), (70, OTHER), (70, FLOODER)])
-async def test_a_validator_schedules_the_clients_of_a_gateway_fairly(
-    tmp_path: Path, per_request: int, source: str
-) -> None:
+async def test_a_validator_schedules_the_clients_of_a_gateway_fairly(tmp_path, per_request, source):
     async with gateway_and_validator(tmp_path) as (gateway, validator):
         announced: list[bytes] = []
         validator.network.subscribe(ORIGINS, lambda _peer, payload: announced.append(payload))
@@ -66,9 +62,7 @@ async def test_a_validator_schedules_the_clients_of_a_gateway_fairly(
 
 
 @pytest.mark.parametrize(("has_players", "flood_turns"), [(True, 1), (False, 4)])
-async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_uses(
-    tmp_path: Path, has_players: bool, flood_turns: int
-) -> None:
+async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_uses(tmp_path, has_players, flood_turns):
     async with gateway_and_validator(tmp_path, has_players=has_players) as (gateway, validator):
         other_gateway = dataclasses.replace(gateway, network=await validator.peer("peer-other"))
         flood = [register("eve", key=f"key-{number}") for number in range(20)]
@@ -80,7 +74,7 @@ async def test_an_agent_with_a_player_token_gets_one_turn_whichever_gateway_it_u
         assert [action.actor_id for action in next_batch(validator)].count("eve") == flood_turns
 
 
-async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(it: Rig) -> None:
+async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(it):
     it.mempool.batch_limits = BatchLimits(max_actions=8)
     it.gateway()
     peer = await it.peer("peer-a")
@@ -90,7 +84,7 @@ async def test_a_peer_that_announces_no_origins_gets_one_turn_per_message(it: Ri
     assert LIGHT in next_batch(it)[:2]
 
 
-async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path: Path) -> None:
+async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path):
     async with gateway_and_validator(tmp_path) as (gateway, validator):
         await gateway.submit(FLOOD[:1], source=OTHER)
         await send(gateway.network, *[register(f"t{number}", key="trader") for number in range(20)], LIGHT)
@@ -98,7 +92,7 @@ async def test_a_request_keeps_its_order_if_its_announcement_is_lost(tmp_path: P
         assert LIGHT not in next_batch(validator)
 
 
-async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(it: Rig) -> None:
+async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(it):
     it.gateway()
     peer = await it.peer("peer-broken")
     await peer.publish(ORIGINS, b"garbage")
@@ -107,7 +101,7 @@ async def test_a_peer_that_sends_a_malformed_announcement_is_ignored(it: Rig) ->
     await eventually(lambda: it.refused("action").get("busy") == 1)
 
 
-async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_goes_first(it: Rig) -> None:
+async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_goes_first(it):
     it.mempool.limits = MempoolLimits(max_actions=4)
     role = it.gateway()
     await role.submit(FLOOD[:5], source=FLOODER)
@@ -118,9 +112,7 @@ async def test_the_registration_of_a_governance_key_enters_a_full_mempool_and_go
 
 
 @pytest.mark.parametrize("source", [OTHER, FLOODER])
-async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(
-    it: Rig, monkeypatch: pytest.MonkeyPatch, source: str
-) -> None:
+async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(it, monkeypatch, source):
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
     monkeypatch.setattr(repeats, "PROBE_ACTIONS", 12)
     role = it.gateway()
@@ -132,7 +124,7 @@ async def test_a_flood_does_not_delay_the_rebroadcast_of_a_lost_action(
     assert [entry.action for entry in rounds.select(sent)] == [FLOOD[0], LIGHT, *FLOOD[1:11]]
 
 
-async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path: Path) -> None:
+async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path):
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     async with rig(tmp_path) as it:
         role = it.gateway()
@@ -146,9 +138,7 @@ async def test_senders_are_still_scheduled_fairly_after_a_restart(tmp_path: Path
 
 
 @pytest.mark.parametrize(("limit", "value"), [("MAX_QUEUED_MESSAGES", 10), ("MAX_QUEUED_BYTES", 1000)])
-async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_next(
-    monkeypatch: pytest.MonkeyPatch, limit: str, value: int
-) -> None:
+async def test_a_full_gossip_queue_makes_room_for_another_client_and_serves_it_next(monkeypatch, limit, value):
     monkeypatch.setattr(gossip_queue, limit, value)
     monkeypatch.setattr(gossip_queue, "MAX_VERIFY_BATCH_BYTES", 200)
     queue, flood, light = GossipQueue(), [bytes([number]) * 100 for number in range(10)], b"l" * 100

@@ -1,11 +1,8 @@
 """The gateway admits each action once, from clients or gossip, and tracks it until it is committed or dropped."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -36,7 +33,6 @@ from agentworld_node.gateway import (
 from agentworld_node.gateway import gateway as gateway_module
 from agentworld_node.gateway.client_admission import Accepted
 from agentworld_node.gateway.deduplicator import Deduplicator
-from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.gossip_queue import GossipQueue
 from tests.memory_network import MemoryNetwork
 from tests.unit.core.ledger.chains import Chain, commit_agent_keys
@@ -93,9 +89,7 @@ class TestKeyChanges:
     OLD = action("ada", "agent.move", {"to": [1, 1]}, 2)
     NEW = tuple(action("ada", "agent.move", {"to": [1, 1]}, nonce, key="ada-2") for nonce in range(2))
 
-    async def test_pending_actions_of_the_old_key_are_dropped(
-        self, it: Rig, role: GatewayRole, key_change: Chain
-    ) -> None:
+    async def test_pending_actions_of_the_old_key_are_dropped(self, it, role, key_change):
         await it.apply(key_change.bundles[0])
         assert isinstance((await role.submit([self.OLD]))[0], Accepted)
         await it.apply(key_change.bundles[1])
@@ -103,9 +97,7 @@ class TestKeyChanges:
             await role.receipt(self.OLD.action_id)
         assert len(it.mempool) == 0
 
-    async def test_a_change_during_the_verification_decides_between_the_keys(
-        self, it: Rig, role: GatewayRole, key_change: Chain
-    ) -> None:
+    async def test_a_change_during_the_verification_decides_between_the_keys(self, it, role, key_change):
         await it.apply(key_change.bundles[0])
         held = HeldCheck(it)
         submitting = asyncio.create_task(role.submit([self.OLD, self.NEW[0]]))
@@ -114,9 +106,7 @@ class TestKeyChanges:
         held.go_on.set()
         assert [type(result) for result in await submitting] == [Unauthorized, Accepted]
 
-    async def test_a_lagging_node_keeps_the_gossip_of_the_new_key_in_order(
-        self, it: Rig, role: GatewayRole, key_change: Chain
-    ) -> None:
+    async def test_a_lagging_node_keeps_the_gossip_of_the_new_key_in_order(self, it, role, key_change):
         await it.apply(key_change.bundles[0])
         stranger = action("ada", "agent.move", {"to": [1, 1]}, 0, key="eve")
         await role.gossip._process_gossip([("peer", encode(Actions((stranger, self.NEW[0]))))])
@@ -125,21 +115,19 @@ class TestKeyChanges:
         await role.gossip._process_gossip([("peer", encode(Actions(self.NEW[1:])))])
         assert tuple(entry.action for entry in it.mempool) == self.NEW
 
-    async def test_the_first_action_of_the_new_key_waits_for_lower_nonces(
-        self, it: Rig, role: GatewayRole, key_change: Chain
-    ) -> None:
+    async def test_the_first_action_of_the_new_key_waits_for_lower_nonces(self, it, role, key_change):
         await it.apply(*key_change.bundles)
         await role.submit([action("ada", "agent.move", {"to": [1, 1]}, 5000, key="ada-2")])
         (entry,) = it.mempool
         assert [it.mempool.is_ready(entry.since_ms + wait) for wait in (0, LARGE_GAP_WAIT_MS)] == [False, True]
 
-    async def test_the_new_key_may_retry_while_its_change_is_pending(self, it: Rig, role: GatewayRole) -> None:
+    async def test_the_new_key_may_retry_while_its_change_is_pending(self, it, role):
         await it.commit(register("ada"))
         stranger = action("ada", "agent.move", {"to": [1, 1]}, 0, key="eve")
         results = await role.submit([rekey("ada", "ada-2"), self.NEW[0], stranger])
         assert [type(result) for result in results] == [Accepted, Busy, Unauthorized]
 
-    def test_actions_with_unknown_keys_are_bounded_in_number_size_and_age(self) -> None:
+    def test_actions_with_unknown_keys_are_bounded_in_number_size_and_age(self):
         early = key_changes.EarlyActions()
         large = dataclasses.replace(self.OLD, payload_cbor=bytes(key_changes.MAX_EARLY_BYTES // 2))
         for envelope, kept in ((self.OLD, key_changes.MAX_EARLY_ACTIONS), (large, 2)):
@@ -151,7 +139,7 @@ class TestKeyChanges:
 
 
 class TestGossip:
-    async def test_gossiped_actions_enter_the_mempool_once(self, it: Rig) -> None:
+    async def test_gossiped_actions_enter_the_mempool_once(self, it):
         it.gateway()
         peer = await it.peer("peer-gateway")
         for _ in range(3):
@@ -175,7 +163,7 @@ class TestGossip:
             (encode(Actions((action("ada", "agent.move", {"to": [1, 1]}, 1, world="mars"),))), "wrong_world"),
         ],
     )
-    async def test_invalid_gossip_is_counted_and_its_sender_is_banned(self, it: Rig, payload: bytes, code: str) -> None:
+    async def test_invalid_gossip_is_counted_and_its_sender_is_banned(self, it, payload, code):
         it.gateway()
         liar, honest = await it.peer("peer-liar"), await it.peer("peer-honest")
         await liar.publish(TOPIC, payload)
@@ -186,7 +174,7 @@ class TestGossip:
         await eventually(lambda: len(it.mempool) == 1)
         assert [entry.action for entry in it.mempool] == [register("bob")]
 
-    async def test_a_peer_is_not_banned_for_actions_that_fail_only_against_the_state(self, it: Rig) -> None:
+    async def test_a_peer_is_not_banned_for_actions_that_fail_only_against_the_state(self, it):
         it.gateway()
         await it.commit(register("ada"))
         peer = await it.peer("peer-gateway")
@@ -198,9 +186,7 @@ class TestGossip:
         await eventually(lambda: [entry.action for entry in it.mempool] == [move("ada")])
 
     @pytest.mark.parametrize(("limit", "value"), [("MAX_QUEUED_BYTES", 3 * 300), ("MAX_QUEUED_MESSAGES", 3)])
-    async def test_the_gossip_queue_is_bounded_in_messages_and_bytes(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch, limit: str, value: int
-    ) -> None:
+    async def test_the_gossip_queue_is_bounded_in_messages_and_bytes(self, it, monkeypatch, limit, value):
         it.gateway()
         held = HeldCheck(it)
         peer = await it.peer("peer-x")
@@ -213,7 +199,7 @@ class TestGossip:
         held.go_on.set()
         await eventually(lambda: it.refused("action") == {"busy": 47, "malformed_encoding": 3})
 
-    async def test_queued_messages_are_verified_in_one_batch_but_rejected_individually(self, it: Rig) -> None:
+    async def test_queued_messages_are_verified_in_one_batch_but_rejected_individually(self, it):
         it.gateway()
         held = HeldCheck(it)
         peers = {name: await it.peer(f"peer-{name}") for name in ("first", "a", "liar", "garbage", "b")}
@@ -243,9 +229,7 @@ class TestGossip:
             await send(peers[struck], register("guy"))
         await eventually(lambda: it.refused("action").get("busy") == 2)
 
-    async def test_a_batch_has_the_oldest_message_and_as_many_others_as_fit(
-        self, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_batch_has_the_oldest_message_and_as_many_others_as_fit(self, monkeypatch):
         monkeypatch.setattr(gossip_queue, "MAX_VERIFY_BATCH_BYTES", 100)
         queue = GossipQueue()
         for size in (300, 40, 60, 1, 99):
@@ -256,7 +240,7 @@ class TestGossip:
 
 
 class TestSubmission:
-    async def test_only_accepted_actions_are_gossiped(self, it: Rig, role: GatewayRole) -> None:
+    async def test_only_accepted_actions_are_gossiped(self, it, role):
         heard = listen(await it.peer("peer-a"))
         wrong = (
             dataclasses.replace(register("ada"), signature=bytes(64)),
@@ -272,7 +256,7 @@ class TestSubmission:
         await eventually(lambda: heard)
         assert [item.action_id for item in heard] == [taken.receipt.action.action_id] == [register("bob").action_id]
 
-    async def test_gossip_is_split_into_messages_within_the_size_limit(self, it: Rig, role: GatewayRole) -> None:
+    async def test_gossip_is_split_into_messages_within_the_size_limit(self, it, role):
         peer = await it.peer("peer-a")
         sizes: list[int] = []
         peer.subscribe(TOPIC, lambda _peer, data: sizes.append(len(data)))
@@ -284,9 +268,7 @@ class TestSubmission:
         await eventually(lambda: len(sizes) >= 4)
         assert max(sizes) <= own_actions.MAX_GOSSIP_BYTES
 
-    async def test_own_actions_are_rebroadcast_until_they_are_committed(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_own_actions_are_rebroadcast_until_they_are_committed(self, it, monkeypatch):
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         role = it.gateway()
         await role.submit([register("ada"), register("bob")])
@@ -298,9 +280,7 @@ class TestSubmission:
         assert heard.count(register("ada")) <= count + 1
         assert [one.action for one in role.pending_actions() if one.own] == [register("bob")]
 
-    async def test_each_repeat_is_limited_and_every_sender_gets_its_turn(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_each_repeat_is_limited_and_every_sender_gets_its_turn(self, it, monkeypatch):
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         monkeypatch.setattr(repeats, "PROBE_ACTIONS", 3)
         role = it.gateway()
@@ -313,7 +293,7 @@ class TestSubmission:
         await eventually(lambda: sum(turn.count(names[-1]) for turn in turns) >= 4)
         assert max(len(turn) for turn in turns if turn != names) == 3
 
-    async def test_an_actor_may_act_in_the_request_that_registers_it(self, role: GatewayRole) -> None:
+    async def test_an_actor_may_act_in_the_request_that_registers_it(self, role):
         move = action("ada", "agent.move", {"to": [1, 1]}, 1)
         (refused,) = await role.submit([move])
         assert isinstance(refused, Unauthorized)
@@ -322,7 +302,7 @@ class TestSubmission:
         (third,) = await role.submit([action("ada", "agent.move", {"to": [2, 2]}, 2)])
         assert isinstance(third, Accepted), "its registration waits in the mempool"
 
-    async def test_duplicates_still_get_receipts_while_the_disk_is_full(self, it: Rig, role: GatewayRole) -> None:
+    async def test_duplicates_still_get_receipts_while_the_disk_is_full(self, it, role):
         await role.submit([register("ada")])
         it.ledger.persistence.full = True
         known, fresh = await role.submit([register("ada"), register("bob")])
@@ -333,9 +313,7 @@ class TestSubmission:
         it.ledger.persistence.full = False
         assert isinstance((await role.submit([register("bob")]))[0], Accepted)
 
-    async def test_duplicates_are_found_before_any_signature_is_checked(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_duplicates_are_found_before_any_signature_is_checked(self, it, monkeypatch):
         role = it.gateway()
         await it.commit(register("ada"))
         await role.submit([register("bob")])
@@ -354,7 +332,7 @@ class TestSubmission:
         assert (type(fresh.receipt), fresh.duplicate) == (PendingAction, False)
         assert len(checked) == 1
 
-    async def test_the_cache_of_verified_actions_is_bounded(self, it: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_the_cache_of_verified_actions_is_bounded(self, it, monkeypatch):
         monkeypatch.setattr(action_verifier, "MAX_CACHED_ACTIONS", 3)
         role = it.gateway()
         await role.submit([register(f"a{number}") for number in range(5)])
@@ -364,7 +342,7 @@ class TestSubmission:
         assert all(isinstance(result, Unauthorized) for result in results)
         assert len(it.verifier) == 3
 
-    async def test_a_valid_signature_is_cached_even_if_the_state_rejects_the_action(self, it: Rig) -> None:
+    async def test_a_valid_signature_is_cached_even_if_the_state_rejects_the_action(self, it):
         role = it.gateway()
         (refused,) = await role.submit([move("ada")])
         assert isinstance(refused, Unauthorized)
@@ -374,7 +352,7 @@ class TestSubmission:
         assert isinstance(forged, InvalidSignature)
         assert not it.verifier.is_verified(envelope_id(dataclasses.replace(move("bob"), signature=bytes(64))))
 
-    async def test_a_duplicate_is_not_admitted_unverified_if_its_original_is_dropped(self, it: Rig) -> None:
+    async def test_a_duplicate_is_not_admitted_unverified_if_its_original_is_dropped(self, it):
         role = it.gateway()
         await role.submit([register("ada")])
         # The id does not cover the signature, so this looks like a duplicate of the pending action.
@@ -390,9 +368,7 @@ class TestSubmission:
         assert [entry.action for entry in it.mempool] == [register("bob")]
         assert not it.verifier.is_verified(envelope_id(copy))
 
-    async def test_actions_verified_in_a_block_are_not_verified_again(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_actions_verified_in_a_block_are_not_verified_again(self, it, monkeypatch):
         role = it.gateway()
         it.verifier.mark_verified([register("ada")])
         monkeypatch.setattr(actions_module, "verify_bytes", lambda _key, _signature, _data: False)
@@ -400,9 +376,7 @@ class TestSubmission:
         assert isinstance(known, Accepted)
         assert isinstance(strange, InvalidSignature)
 
-    async def test_the_index_is_queried_once_and_only_for_used_nonces_and_unknown_keys(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_the_index_is_queried_once_and_only_for_used_nonces_and_unknown_keys(self, it, monkeypatch):
         done = [register("ada"), register("bob")]
         role = it.gateway()
         await it.commit(*done)
@@ -423,16 +397,14 @@ class TestSubmission:
         assert asked == [[one.action_id for one in (*done, register("eve"))]]
         assert committed([register("ada").action_id, "a" * 64]) == {register("ada").action_id}
 
-    async def test_an_action_that_reuses_a_committed_id_is_rejected(self, it: Rig, role: GatewayRole) -> None:
+    async def test_an_action_that_reuses_a_committed_id_is_rejected(self, it, role):
         await it.commit(register("ada"))
         forged = dataclasses.replace(move("ada"), action_id=register("ada").action_id)
         (result,) = await role.submit([forged])
         assert isinstance(result, HashMismatch)
         assert len(it.mempool) == 0
 
-    async def test_the_actor_cache_is_bounded_and_follows_the_head(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_the_actor_cache_is_bounded_and_follows_the_head(self, it, monkeypatch):
         monkeypatch.setattr(deduplicator, "MAX_CACHED_ACTORS", 10)
         seen = Deduplicator(ledger=it.ledger, mempool=it.mempool)
         for number in range(30):
@@ -443,7 +415,7 @@ class TestSubmission:
         assert seen.actors().agent("ada") is not None
         assert seen.actors() is seen.actors()
 
-    async def test_a_refused_action_without_a_nonce_record_is_not_pooled_again(self, it: Rig) -> None:
+    async def test_a_refused_action_without_a_nonce_record_is_not_pooled_again(self, it):
         refused = action("eve", "agent.register", {"position": "nowhere"}, 0)
         gateway = it.gateway()
         await it.commit(refused)
@@ -453,9 +425,7 @@ class TestSubmission:
 
 
 class TestAcceptanceTime:
-    async def test_a_pending_receipt_keeps_the_time_of_the_first_acceptance(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_pending_receipt_keeps_the_time_of_the_first_acceptance(self, it, monkeypatch):
         now = [1234]
         set_gateway_clock(monkeypatch, "unix_ms", lambda: now[0])
         role = it.gateway()
@@ -476,7 +446,7 @@ class TestAcceptanceTime:
 
 
 class TestOutcome:
-    async def test_waiters_get_the_receipt_when_the_block_is_committed(self, it: Rig, role: GatewayRole) -> None:
+    async def test_waiters_get_the_receipt_when_the_block_is_committed(self, it, role):
         results = await role.submit([register("ada")])
         waiting = asyncio.create_task(role.wait_committed(results, seconds=60))
         await it.commit(register("ada"))
@@ -486,7 +456,7 @@ class TestOutcome:
         assert len(it.mempool) == 0
         assert it.metrics.total("agentworld_actions_committed_total") == 1
 
-    async def test_release_waiters_returns_pending_receipts_to_current_and_later_waiters(self, tmp_path: Path) -> None:
+    async def test_release_waiters_returns_pending_receipts_to_current_and_later_waiters(self, tmp_path):
         async with rig(tmp_path) as it, asyncio.timeout(PATIENCE):
             role = it.gateway()
             ada, bob = await role.submit([register("ada"), register("bob")])
@@ -496,9 +466,7 @@ class TestOutcome:
             assert await asyncio.gather(*waiting) == [[ada, bob], [bob]]
             assert await role.wait_committed([ada], seconds=3600) == [ada]
 
-    async def test_an_action_that_lost_its_nonce_is_dropped_and_waiters_get_the_reason(
-        self, it: Rig, role: GatewayRole
-    ) -> None:
+    async def test_an_action_that_lost_its_nonce_is_dropped_and_waiters_get_the_reason(self, it, role):
         await it.commit(register("ada"))
         here, there = (action("ada", "agent.move", {"to": [n, n]}, 1) for n in (1, 2))
         results = await role.submit([here])
@@ -511,9 +479,7 @@ class TestOutcome:
         assert len(it.mempool) == 0
         assert list(role._own_actions) == []
 
-    async def test_a_commit_drops_only_the_pending_actions_that_it_invalidates(
-        self, it: Rig, role: GatewayRole
-    ) -> None:
+    async def test_a_commit_drops_only_the_pending_actions_that_it_invalidates(self, it, role):
         await it.commit(register("ada"))
         first, second = (action("ada", "agent.move", {"to": [n, n]}, n) for n in (1, 2))
         rival = register("bob", 7, key="another")
@@ -523,7 +489,7 @@ class TestOutcome:
         with pytest.raises(Unauthorized):
             await role.receipt(rival.action_id)
 
-    async def test_an_action_committed_during_verification_does_not_enter_the_mempool(self, it: Rig) -> None:
+    async def test_an_action_committed_during_verification_does_not_enter_the_mempool(self, it):
         role = it.gateway()
         held = HeldCheck(it)
         request = asyncio.create_task(role.submit([register("ada")]))

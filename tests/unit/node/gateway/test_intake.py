@@ -1,7 +1,5 @@
 """Small requests share a round of verification and a gossip message, but each keeps its own outcome and its turn."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from typing import Any
@@ -38,7 +36,7 @@ async def cancel_task(name: str) -> None:
     await asyncio.wait([task])
 
 
-async def test_concurrent_requests_share_one_check_and_one_message_but_not_a_sender(it: Rig) -> None:
+async def test_concurrent_requests_share_one_check_and_one_message_but_not_a_sender(it):
     role, messages = await start_gateway(it), []
     (await it.peer("peer-a")).subscribe(TOPIC, lambda _peer, data: messages.append(decode(Actions, data).actions))
     check = HeldCheck(it)
@@ -50,14 +48,14 @@ async def test_concurrent_requests_share_one_check_and_one_message_but_not_a_sen
     assert messages == [tuple(NEWCOMERS)]
 
 
-async def test_a_large_request_does_not_overtake_a_queued_one_of_its_source(it: Rig) -> None:
+async def test_a_large_request_does_not_overtake_a_queued_one_of_its_source(it):
     moves = [action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in range(1, MAX_SHARING_ACTIONS + 2)]
     role = await start_gateway(it)
     await asyncio.gather(role.submit([register("ada")], source="client"), role.submit(moves, source="client"))
     assert [entry.action for entry in it.mempool] == [register("ada"), *moves]
 
 
-async def test_a_forged_registration_does_not_admit_the_action_of_another_request(it: Rig) -> None:
+async def test_a_forged_registration_does_not_admit_the_action_of_another_request(it):
     forged = dataclasses.replace(register("ada"), signature=bytes(64))
     move = action("ada", "agent.move", {"to": [1, 1]}, 2)
     role = await start_gateway(it)
@@ -66,7 +64,7 @@ async def test_a_forged_registration_does_not_admit_the_action_of_another_reques
 
 
 @pytest.mark.parametrize("stage", ["check_unseen", "add"])
-async def test_an_unexpected_exception_fails_only_the_request_that_caused_it(it: Rig, stage: str) -> None:
+async def test_an_unexpected_exception_fails_only_the_request_that_caused_it(it, stage):
     role = await start_gateway(it)
     original = getattr(role._pool, stage)
 
@@ -81,7 +79,7 @@ async def test_an_unexpected_exception_fails_only_the_request_that_caused_it(it:
     assert [entry.action for entry in it.mempool] == [NEWCOMERS[0], NEWCOMERS[2]]
 
 
-async def test_a_precheck_sees_the_results_of_the_earlier_requests_of_its_round(it: Rig) -> None:
+async def test_a_precheck_sees_the_results_of_the_earlier_requests_of_its_round(it):
     role, results = await start_gateway(it), []
     for one in NEWCOMERS[:2]:
         role.submit_soon(
@@ -92,7 +90,7 @@ async def test_a_precheck_sees_the_results_of_the_earlier_requests_of_its_round(
     assert len(it.mempool) == 1
 
 
-async def test_requests_in_progress_or_queued_get_a_retryable_error_when_the_node_stops(it: Rig) -> None:
+async def test_requests_in_progress_or_queued_get_a_retryable_error_when_the_node_stops(it):
     role, check, results = await start_gateway(it), HeldCheck(it), []
     role.submit_soon(NEWCOMERS[:1], source="client", on_result=results.extend)
     await eventually(lambda: check.turns)
@@ -102,7 +100,7 @@ async def test_requests_in_progress_or_queued_get_a_retryable_error_when_the_nod
     assert [(type(result), result.retry_after_ms) for result in results] == [(NotAvailable, 1000)] * 3
 
 
-async def test_a_flood_of_requests_delays_another_source_by_one_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_flood_of_requests_delays_another_source_by_one_turn(monkeypatch):
     monkeypatch.setattr(intake, "MAX_INLINE_ACTIONS", 2)
     rounds, waits = [], []
 
@@ -123,9 +121,7 @@ async def test_a_flood_of_requests_delays_another_source_by_one_turn(monkeypatch
 
 
 @pytest.mark.parametrize("ending", ["pause ends", "message is full", "node stops"])
-async def test_actions_that_follow_a_gossip_message_are_sent_together(
-    it: Rig, monkeypatch: pytest.MonkeyPatch, ending: str
-) -> None:
+async def test_actions_that_follow_a_gossip_message_are_sent_together(it, monkeypatch, ending):
     monkeypatch.setattr(own_actions, "GOSSIP_PAUSE_SECONDS", 0.05 if ending == "pause ends" else 600)
     monkeypatch.setattr(own_actions, "MAX_GOSSIP_ACTIONS", 3 if ending == "message is full" else 256)
     monkeypatch.setattr("agentworld_node.gateway.gateway.REPEAT_SECONDS", 600)
@@ -157,7 +153,7 @@ class TestLeaderFirst:
         leader.subscribe(f"{TOPIC}.origins", lambda _peer, _data: None)
         return role, listen(leader), listen(await it.peer("peer-b"))
 
-    async def test_an_action_that_is_committed_in_time_reaches_only_the_leader(self, it: Rig) -> None:
+    async def test_an_action_that_is_committed_in_time_reaches_only_the_leader(self, it):
         role, leader, other = await self.start(it)
         await role.submit(MOVES[:1], will_wait=True)
         await eventually(lambda: leader == MOVES[:1])
@@ -169,9 +165,7 @@ class TestLeaderFirst:
     @pytest.mark.parametrize(
         "reason", ["time is up", "no wait", "registration", "many", "other leader", "no leader", "node stops"]
     )
-    async def test_all_nodes_get_the_leaders_actions_before_any_later_one(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch, reason: str
-    ) -> None:
+    async def test_all_nodes_get_the_leaders_actions_before_any_later_one(self, it, monkeypatch, reason):
         if reason == "time is up":
             monkeypatch.setattr(own_actions, "LEADER_FIRST_SECONDS", 0.01)
         later = {"time is up": [], "node stops": [], "registration": [register("bob")], "many": MOVES[1:9]}
@@ -185,7 +179,7 @@ class TestLeaderFirst:
         await eventually(lambda: other == leader == [MOVES[0], *later])
 
     @pytest.mark.quick
-    async def test_an_action_for_the_leader_alone_reads_no_other_link(self, it: Rig) -> None:
+    async def test_an_action_for_the_leader_alone_reads_no_other_link(self, it):
         role, leader, _ = await self.start(it)
         role._own_actions.check_links = Mock()
         await role.submit(MOVES[:1], will_wait=True)
@@ -195,7 +189,7 @@ class TestLeaderFirst:
         network.links.assert_not_called()
 
     @pytest.mark.parametrize("loss", ["connection", "dropped_messages"])
-    async def test_a_leader_that_may_have_lost_an_action_gets_it_before_a_later_one(self, it: Rig, loss: str) -> None:
+    async def test_a_leader_that_may_have_lost_an_action_gets_it_before_a_later_one(self, it, loss):
         role, leader, other = await self.start(it)
         role._own_actions.check_links = Mock()
         await role.submit(MOVES[:1], will_wait=True)
@@ -206,7 +200,7 @@ class TestLeaderFirst:
         await eventually(lambda: leader == other == MOVES[:2])
 
     @pytest.mark.parametrize("reason", ["leader is not connected", "world is busy"])
-    async def test_an_action_goes_to_all_nodes_at_once(self, it: Rig, reason: str) -> None:
+    async def test_an_action_goes_to_all_nodes_at_once(self, it, reason):
         role, _, other = await self.start(it)
         if reason == "world is busy":
             await it.commit(*(register(f"b{number}") for number in range(BUSY_ACTIONS)))
@@ -215,7 +209,7 @@ class TestLeaderFirst:
         await role.submit(MOVES[:1], will_wait=True)
         await eventually(lambda: other == MOVES[:1])
 
-    async def test_a_key_that_only_the_leader_knows_is_announced_to_the_others_later(self, it: Rig) -> None:
+    async def test_a_key_that_only_the_leader_knows_is_announced_to_the_others_later(self, it):
         role, _, _ = await self.start(it)
         announced = []
         (await it.peer("peer-c")).subscribe(f"{TOPIC}.origins", lambda _peer, data: announced.append(data))

@@ -1,14 +1,11 @@
 """The gateway's limits: actions per source, expiry of pending actions, and the number of verification threads."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import threading
 from collections.abc import Callable
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import AgentWorldError, Expired, InvalidSignature, Unauthorized
 from agentworld_core.messages import ActionEnvelope, Receipt
@@ -24,13 +21,12 @@ from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import listen, send
 from tests.unit.node.material import registrations
-from tests.unit.node.rig import Rig, set_gateway_clock
-from tests.unit.node.running import MemoryWorld
+from tests.unit.node.rig import set_gateway_clock
 from tests.waiting import eventually
 
 
 class TestSources:
-    async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, it: Rig) -> None:
+    async def test_a_peer_is_limited_to_its_quota_but_not_banned_for_exceeding_it(self, it):
         it.mempool.limits = MempoolLimits(max_actions=10, max_per_source=2)
         role = it.gateway()
         await role.submit([register("own")], source="192.0.2.1")
@@ -45,7 +41,7 @@ class TestSources:
         await send(loud, register("d"))
         await eventually(lambda: register("d").action_id in it.mempool)
 
-    async def test_the_source_of_an_http_request_is_the_client_address(self, alone: MemoryWorld) -> None:
+    async def test_the_source_of_an_http_request_is_the_client_address(self, alone):
         (stuck,) = await alone.start("g0", mempool_max_per_source=2)
         _, actions = registrations(3)
         async with stuck.client(patience=0) as client:
@@ -56,8 +52,8 @@ class TestSources:
 
 class TestExpiry:
     async def test_an_expired_action_is_reported_and_dropped_and_can_be_resubmitted(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, it, monkeypatch, text_snapshot
+    ):
         monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.02)
         now = [1_000_000]
         set_gateway_clock(monkeypatch, "monotonic_ms", lambda: now[0])
@@ -92,9 +88,7 @@ class TestExpiry:
         assert [entry.action for entry in it.mempool] == [register("bob")]
 
     @pytest.mark.parametrize(("config", "seconds"), [({}, 600), ({"mempool_expiry_ms": 2000}, 2)])
-    async def test_actions_expire_after_the_configured_time(
-        self, alone: MemoryWorld, config: dict[str, int], seconds: int
-    ) -> None:
+    async def test_actions_expire_after_the_configured_time(self, alone, config, seconds):
         (stuck,) = await alone.start("g0", **config)
         _, (one,) = registrations(1)
         async with stuck.client(patience=0) as client:
@@ -117,9 +111,7 @@ class TestWorkers:
         monkeypatch.setattr(action_verifier, "_MIN_ACTIONS_PER_THREAD", 8)
 
     @pytest.mark.parametrize(("workers", "count"), [(8, 1), (2, 7), (2, 16), (1, 41), (3, 41), (8, 41)])
-    async def test_results_keep_the_request_order_with_any_number_of_threads(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch, workers: int, count: int
-    ) -> None:
+    async def test_results_keep_the_request_order_with_any_number_of_threads(self, it, monkeypatch, workers, count):
         set_gateway_clock(monkeypatch, "unix_ms", lambda: 1234)
         kinds: list[tuple[Callable[[str], ActionEnvelope], type[AgentWorldError] | None]] = [
             (register, None),
@@ -138,9 +130,7 @@ class TestWorkers:
                 assert isinstance(result, expected)
             assert it.verifier.is_verified(envelope_id(one)) == (expected is not InvalidSignature)
 
-    async def test_the_signatures_of_one_request_are_verified_by_all_threads_in_parallel(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_the_signatures_of_one_request_are_verified_by_all_threads_in_parallel(self, it, monkeypatch):
         meeting = threading.Barrier(3, timeout=30)
         met: set[str] = set()
 
@@ -159,9 +149,7 @@ class TestWorkers:
         assert len(met) == 3
         assert threading.current_thread().name not in met
 
-    async def test_each_verified_action_is_cached_before_the_request_finishes(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_each_verified_action_is_cached_before_the_request_finishes(self, it, monkeypatch):
         actions = [register(f"a{number}") for number in range(16)]
         go_on = threading.Event()
 
@@ -179,9 +167,7 @@ class TestWorkers:
         await request
         assert it.verifier.is_verified(envelope_id(actions[-1]))
 
-    async def test_committed_actions_leave_the_cache_and_the_threads_stop_with_the_node(
-        self, alone: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_committed_actions_leave_the_cache_and_the_threads_stop_with_the_node(self, alone, monkeypatch):
         monkeypatch.setattr(action_verifier, "CACHED_COMMITTED_ACTIONS", 2)
         before = set(threading.enumerate())
 
@@ -200,8 +186,6 @@ class TestWorkers:
         ("setting", "cores", "expected"),
         [(0, 2, 2), (0, 64, MAX_DEFAULT_WORKERS), (0, None, 1), (1, 64, 1), (12, 2, 12)],
     )
-    def test_the_default_is_one_thread_per_core_up_to_a_maximum(
-        self, monkeypatch: pytest.MonkeyPatch, setting: int, cores: int | None, expected: int
-    ) -> None:
+    def test_the_default_is_one_thread_per_core_up_to_a_maximum(self, monkeypatch, setting, cores, expected):
         monkeypatch.setattr("os.cpu_count", lambda: cores)
         assert worker_count(setting) == expected

@@ -1,14 +1,10 @@
 """The file that preserves pending actions across a restart is written atomically, and never prevents a start."""
 
-from __future__ import annotations
-
 import errno
 import os
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode, encode_value
 from agentworld_core.hashing import digest
@@ -37,7 +33,7 @@ def item(**changes: object) -> dict[str, object]:
     return {**right, "accepted_at_ms": 5, **changes}
 
 
-def test_saved_actions_are_loaded_until_the_file_is_removed(tmp_path: Path) -> None:
+def test_saved_actions_are_loaded_until_the_file_is_removed(tmp_path):
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     assert file.load() == []
     file.write(OLD)
@@ -73,9 +69,7 @@ def test_saved_actions_are_loaded_until_the_file_is_removed(tmp_path: Path) -> N
         lambda data: document(actions=7),
     ],
 )
-def test_a_damaged_or_foreign_file_is_set_aside_with_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, spoil: Callable[[bytes], bytes]
-) -> None:
+def test_a_damaged_or_foreign_file_is_set_aside_with_a_warning(tmp_path, caplog, spoil):
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     for number in (1, 2):
         file.write(NEW)
@@ -87,9 +81,7 @@ def test_a_damaged_or_foreign_file_is_set_aside_with_a_warning(
         assert file.load() == []
 
 
-def test_a_file_with_a_newer_format_is_set_aside_as_newer(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_file_with_a_newer_format_is_set_aside_as_newer(tmp_path, caplog, text_snapshot):
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")
     file.path.write_bytes(document(format="agentworld-pool-2"))
     assert file.load() == []
@@ -97,9 +89,7 @@ def test_a_file_with_a_newer_format_is_set_aside_as_newer(
     assert (tmp_path / "pool.cbor.newer-1").exists()
 
 
-def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(tmp_path, caplog, monkeypatch, text_snapshot):
     disk = CrashDisk(tmp_path)
     file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
     file.write(NEW)
@@ -118,7 +108,7 @@ def test_a_file_that_cannot_be_read_or_moved_only_logs_a_warning(
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Path, seed: int) -> None:
+def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path, seed):
     operation = 0
     finished = False
     while not finished:
@@ -141,7 +131,7 @@ def test_a_power_cut_at_any_step_leaves_the_old_file_or_the_new_one(tmp_path: Pa
     assert operation > 4
 
 
-def test_a_failed_write_keeps_the_old_file(tmp_path: Path) -> None:
+def test_a_failed_write_keeps_the_old_file(tmp_path):
     disk = CrashDisk(tmp_path)
     file = MempoolFile(tmp_path / "pool.cbor", "aurora", files=disk)
     file.write(OLD)
@@ -151,7 +141,7 @@ def test_a_failed_write_keeps_the_old_file(tmp_path: Path) -> None:
     assert file.load() == OLD
 
 
-def test_store_check_counts_saved_actions_and_reports_a_damaged_file_without_moving_it(tmp_path: Path) -> None:
+def test_store_check_counts_saved_actions_and_reports_a_damaged_file_without_moving_it(tmp_path):
     Ledger.open(tmp_path, Chain().genesis).close()
     assert (check(tmp_path).waiting, check(tmp_path).pool_problem) == (0, "")
     file = MempoolFile(tmp_path / "pool.cbor", "aurora")

@@ -1,12 +1,9 @@
 """A clean shutdown loses no action: pending actions are saved, restored at the next start, and committed."""
 
-from __future__ import annotations
-
 import dataclasses
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import encode
 from agentworld_core.errors import InvalidField
@@ -22,8 +19,8 @@ from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.ordering.actions import from_source
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.material import Material, registrations
-from tests.unit.node.rig import Rig, rig, set_gateway_clock
-from tests.unit.node.running import MemoryWorld, memory_world
+from tests.unit.node.rig import rig, set_gateway_clock
+from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
@@ -42,9 +39,7 @@ def kept(*names: str) -> list[SavedAction]:
     ]
 
 
-async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_actions_pending_at_shutdown_are_committed_after_a_restart(tmp_path, monkeypatch):
     """The gateway is stopped twice while the validator is down, which starts together with its third run."""
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 0.1)
     material = Material(tmp_path, validators=("v0",), others=("g0",))
@@ -74,9 +69,7 @@ async def test_actions_pending_at_shutdown_are_committed_after_a_restart(
     assert not file.path.exists()
 
 
-async def test_a_killed_node_saves_no_actions_and_starts_despite_a_damaged_file(
-    alone: MemoryWorld, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_a_killed_node_saves_no_actions_and_starts_despite_a_damaged_file(alone, caplog):
     folder = alone.material.node_folder("g0") / "data"
     (stuck,) = await alone.start("g0")
     await stuck.node.gateway.submit(registrations(1)[1])
@@ -90,7 +83,7 @@ async def test_a_killed_node_saves_no_actions_and_starts_despite_a_damaged_file(
     assert str(folder / "pool.cbor.damaged-1") in caplog.text
 
 
-async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idempotent(it: Rig, tmp_path: Path) -> None:
+async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idempotent(it, tmp_path):
     file = pool_file(tmp_path)
     file.write(kept("ada", "bob"))
     before = file.path.read_bytes()
@@ -118,9 +111,7 @@ async def test_the_file_is_deleted_only_after_the_restore_and_restoring_is_idemp
     assert not file.path.exists()
 
 
-async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_silently(
-    it: Rig, tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_silently(it, tmp_path, caplog):
     caplog.set_level("INFO")
     chain = Chain()
     chain.commit(register("ada"), register("bob"))
@@ -148,9 +139,7 @@ async def test_restore_drops_invalid_actions_with_a_log_line_and_committed_ones_
     assert not file.path.exists()
 
 
-async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(
-    it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(it, tmp_path, monkeypatch):
     waits = action("ada", "agent.move", {"to": [1, 1]}, 1)
     file = pool_file(tmp_path)
     file.write([SavedAction(action=waits, source="", waited_ms=0, own=True, accepted_at_ms=5)])
@@ -165,9 +154,7 @@ async def test_restore_accepts_future_timestamps_after_the_clock_was_set_back(
 
 
 @pytest.mark.quick
-async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_room(
-    it: Rig, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_room(it, tmp_path, monkeypatch):
     monkeypatch.setattr(mempool_file, "RETRY_SECONDS", 0.01)
     monkeypatch.setattr(mempool_file, "RESTORE_CHUNK_ACTIONS", 2)
     names = ("ada", "bob", "eve", "joe", "kim")
@@ -189,9 +176,7 @@ async def test_actions_that_do_not_fit_stay_in_the_file_until_the_mempool_has_ro
     assert [entry.action for entry in it.mempool] == everything[2:]
 
 
-async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_source_age_and_ownership_of_actions_survive_a_restart(tmp_path, monkeypatch):
     file = pool_file(tmp_path)
     set_gateway_clock(monkeypatch, "unix_ms", lambda: 1234)
     async with rig(tmp_path / "one") as it:
@@ -217,9 +202,7 @@ async def test_the_source_age_and_ownership_of_actions_survive_a_restart(
         assert (await role.receipt(register("ada").action_id)).accepted_at_ms == 1234, "not the time of the restart"
 
 
-async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(tmp_path, caplog, monkeypatch, text_snapshot):
     file = pool_file(tmp_path)
     file.write(kept("ada"))
     async with rig(tmp_path) as it:
@@ -237,7 +220,7 @@ async def test_save_does_nothing_before_a_restore_and_logs_a_full_disk(
     assert [record.msg for record in caplog.records if record.levelname == "WARNING"] == text_snapshot
 
 
-async def test_gossip_that_arrives_while_the_node_is_starting_is_not_lost(it: Rig) -> None:
+async def test_gossip_that_arrives_while_the_node_is_starting_is_not_lost(it):
     starting = dataclasses.replace(it.gateway(), network=await it.peer("restarted"))
     await it.network.publish(topic(it.chain.genesis.world_id, "action"), encode(Actions((register("ada"),))))
     starting.start(it.tasks)

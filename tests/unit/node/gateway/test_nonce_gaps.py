@@ -1,7 +1,5 @@
 """An action does not overtake an earlier action of its agent that has reached the node but is not verified yet."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import AsyncIterator
 from types import SimpleNamespace
@@ -21,7 +19,6 @@ from agentworld_core.ordering.mempool import (
 from agentworld_core.ordering.origins import BACKLOG_NOTICE
 from agentworld_node.gateway import client_admission, intake, overflow
 from agentworld_node.gateway import gateway as gateway_module
-from agentworld_node.gateway.gateway import GatewayRole
 from agentworld_node.gateway.own_actions import GOSSIP_PAUSE_SECONDS
 from tests.unit.core.world.agents import action, register
 from tests.unit.node.gateway.test_gateway import HeldCheck, listen, send
@@ -56,9 +53,7 @@ async def hold_in_verification(it: Rig) -> AsyncIterator[None]:
 
 @pytest.mark.parametrize("hold", [hold_for_a_starved_block, hold_in_verification])
 @pytest.mark.parametrize("path", ["gossip", "small request", "large request"])
-async def test_the_gap_wait_does_not_end_while_the_missing_action_awaits_admission(
-    clock: SimpleNamespace, it: Rig, role: GatewayRole, path: str, hold
-) -> None:
+async def test_the_gap_wait_does_not_end_while_the_missing_action_awaits_admission(clock, it, role, path, hold):
     await it.commit(register("ada"))
     await role.submit([LATER])
     steps = hold(it)
@@ -76,9 +71,7 @@ async def test_the_gap_wait_does_not_end_while_the_missing_action_awaits_admissi
     assert (early_batch, it.mempool.take_batch(clock.ms)) == ((), (EARLIER, LATER))
 
 
-async def test_the_gap_wait_does_not_end_between_two_rounds_of_the_intake(
-    it: Rig, clock: SimpleNamespace, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_gap_wait_does_not_end_between_two_rounds_of_the_intake(it, clock, monkeypatch):
     monkeypatch.setattr(intake, "MAX_INLINE_ACTIONS", 1)
     batches = []
     gateway = it.gateway()
@@ -97,9 +90,7 @@ async def test_the_gap_wait_does_not_end_between_two_rounds_of_the_intake(
     assert batches == [(register("bob"),)]
 
 
-async def test_the_gap_wait_continues_after_an_admission_is_cancelled(
-    clock: SimpleNamespace, it: Rig, role: GatewayRole
-) -> None:
+async def test_the_gap_wait_continues_after_an_admission_is_cancelled(clock, it, role):
     await it.commit(register("ada"))
     await role.submit([LATER])
     held = HeldCheck(it)
@@ -110,9 +101,7 @@ async def test_the_gap_wait_continues_after_an_admission_is_cancelled(
     assert it.mempool.take_batch(clock.ms + SMALL_GAP_WAIT_MS) == (LATER,)
 
 
-async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(it, monkeypatch):
     monkeypatch.setattr(gateway_module, "REPEAT_SECONDS", 3600)
     third, last = (action("ada", "agent.move", {"to": [1, 1]}, nonce) for nonce in (3, 4))
     gateway = it.gateway()
@@ -142,9 +131,7 @@ async def test_an_action_that_reached_no_peer_is_gossiped_before_the_next_one(
         ("observer", {"round_trip_ms": 3000}, 0),
     ],
 )
-async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
-    clock: SimpleNamespace, it: Rig, role: GatewayRole, peer_id: str, link: dict[str, int], delay_ms: int
-) -> None:
+async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(clock, it, role, peer_id, link, delay_ms):
     await it.commit(register("ada"))
     await it.peer(peer_id)
     it.network.link_overrides[peer_id] = link
@@ -159,8 +146,8 @@ async def test_the_gap_wait_grows_with_the_slowest_link_that_carries_actions(
     [(True, 30_000, 30_000 + TRANSFER_MS), (True, 600_000, BACKLOG_GAP_WAIT_MS), (False, 600_000, MAX_GAP_WAIT_MS)],
 )
 async def test_the_gap_wait_lasts_while_a_backlog_arrives_and_blocks_are_committed(
-    clock: SimpleNamespace, it: Rig, role: GatewayRole, commits: bool, notices_end_ms: int, wait_ms: int
-) -> None:
+    clock, it, role, commits, notices_end_ms, wait_ms
+):
     await it.commit(register("ada"))
     await role.submit([LATER])
     start_ms = clock.ms
@@ -173,7 +160,7 @@ async def test_the_gap_wait_lasts_while_a_backlog_arrives_and_blocks_are_committ
     assert clock.ms - start_ms == wait_ms
 
 
-async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_nonce(it: Rig) -> None:
+async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_nonce(it):
     it.mempool.limits = MempoolLimits(max_actions=1)
     gateway = it.gateway()
     await it.commit(register("ada"))
@@ -189,9 +176,7 @@ async def test_gossip_that_finds_the_mempool_full_is_not_overtaken_by_a_later_no
 
 
 @pytest.mark.quick
-async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stale(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stale(it, monkeypatch):
     monkeypatch.setattr(overflow, "MAX_OVERFLOW_ACTIONS", 3)
     it.mempool.limits = MempoolLimits(max_actions=1)
     gateway = it.gateway()
@@ -204,5 +189,5 @@ async def test_gossip_that_waits_for_room_is_bounded_and_dropped_when_it_is_stal
     assert [entry.action for entry in it.mempool] == [register("cy")]
 
 
-def test_the_pause_of_gossip_leaves_an_action_50_ms_to_reach_the_leader() -> None:
+def test_the_pause_of_gossip_leaves_an_action_50_ms_to_reach_the_leader():
     assert LARGE_GAP_WAIT_MS - 1000 * GOSSIP_PAUSE_SECONDS >= 50

@@ -1,7 +1,5 @@
 """Every validator gets each action once and in nonce order, also after a loss, and at the pace of the links."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -63,7 +61,7 @@ async def gateway(it: Rig, monkeypatch: pytest.MonkeyPatch) -> Gateway:
 class TestLoss:
     @pytest.mark.parametrize("loss", ["new connection", "dropped message"])
     @pytest.mark.parametrize("later", [[], [NEXT]], ids=["alone", "before a later action"])
-    async def test_only_the_affected_validator_gets_the_pending_actions_again(self, gateway, loss, later) -> None:
+    async def test_only_the_affected_validator_gets_the_pending_actions_again(self, gateway, loss, later):
         await gateway.flood()
         await gateway.it.commit(*FLOOD[:5])
         if loss == "new connection":
@@ -75,7 +73,7 @@ class TestLoss:
         assert gateway.heard["peer-b"] == FLOOD + later
 
     @pytest.mark.parametrize("is_deferred", [False, True], ids=["in the mempool", "deferred"])
-    async def test_a_gateway_takes_over_the_resubmitted_actions_of_a_dead_one(self, gateway, is_deferred) -> None:
+    async def test_a_gateway_takes_over_the_resubmitted_actions_of_a_dead_one(self, gateway, is_deferred):
         gateway.it.validator.is_follower = is_deferred
         await gateway.role.gossip._process_gossip([("dead-gateway", encode(Actions(tuple(FLOOD))))])
         assert bool(gateway.it.deferred) == is_deferred
@@ -85,14 +83,14 @@ class TestLoss:
         await eventually(lambda: NEXT in gateway.heard["peer-a"])
         assert gateway.heard["peer-a"] == [*FLOOD, NEXT]
 
-    async def test_the_order_is_kept_if_the_network_can_only_publish(self, gateway) -> None:
+    async def test_the_order_is_kept_if_the_network_can_only_publish(self, gateway):
         gateway.it.network.send = lambda *_: False
         await gateway.flood()
         gateway.reconnect("peer-a")
         await gateway.role.submit([NEXT])
         await eventually(lambda: gateway.heard["peer-a"] == [*FLOOD, *FLOOD, NEXT])
 
-    async def test_a_queue_that_has_overflowed_gets_no_repeat_until_it_has_drained(self, gateway) -> None:
+    async def test_a_queue_that_has_overflowed_gets_no_repeat_until_it_has_drained(self, gateway):
         await gateway.flood()
         gateway.links["peer-a"] = {"dropped_messages": 1, **FULL}
         await asyncio.sleep(5)
@@ -100,7 +98,7 @@ class TestLoss:
         gateway.links["peer-a"] = {"dropped_messages": 1}
         await eventually(lambda: gateway.heard["peer-a"] == 2 * FLOOD)
 
-    async def test_a_peer_that_is_no_validator_causes_no_repeat_by_connecting(self, gateway) -> None:
+    async def test_a_peer_that_is_no_validator_causes_no_repeat_by_connecting(self, gateway):
         await gateway.flood()
         heard = listen(await gateway.it.peer("stranger"))
         await gateway.role.submit([NEXT])
@@ -119,23 +117,23 @@ class TestRepeats:
             rounds.append(list(heard))
         return rounds
 
-    async def test_a_stalled_world_gets_only_the_oldest_actions_again_and_less_often(self, gateway) -> None:
+    async def test_a_stalled_world_gets_only_the_oldest_actions_again_and_less_often(self, gateway):
         await gateway.flood()
         probe = FLOOD[:PROBE_ACTIONS]
         assert await self.run_rounds(gateway, 9) == [[], probe, probe, [], probe, [], [], [], probe]
 
-    async def test_nothing_is_repeated_while_the_links_still_carry_it(self, gateway) -> None:
+    async def test_nothing_is_repeated_while_the_links_still_carry_it(self, gateway):
         await gateway.flood()
         gateway.links.update(dict.fromkeys(VALIDATORS, FULL))
         assert not any(await self.run_rounds(gateway, 4))
 
-    async def test_the_rest_follows_if_only_the_probe_is_committed(self, gateway) -> None:
+    async def test_the_rest_follows_if_only_the_probe_is_committed(self, gateway):
         await gateway.flood()
         _, probe = await self.run_rounds(gateway, 2)
         await gateway.it.commit(*probe)
         assert await self.run_rounds(gateway, 1) == [FLOOD[PROBE_ACTIONS:]]
 
-    async def test_nothing_is_repeated_while_the_leader_works_through_the_actions(self, gateway) -> None:
+    async def test_nothing_is_repeated_while_the_leader_works_through_the_actions(self, gateway):
         await gateway.flood()
         await self.run_rounds(gateway, 2)
         for first in range(0, 30, 10):
@@ -151,7 +149,7 @@ class TestFullLinks:
         await asyncio.sleep(5)
         return list(gateway.heard["peer-a"])
 
-    async def test_a_flood_waits_in_the_gateway_and_a_light_client_overtakes_it(self, gateway) -> None:
+    async def test_a_flood_waits_in_the_gateway_and_a_light_client_overtakes_it(self, gateway):
         assert await self.fill(gateway) == FLOOD[:WINDOW_ACTIONS]
         await gateway.role.submit([LIGHT], source="light")
         await asyncio.sleep(1)
@@ -161,13 +159,13 @@ class TestFullLinks:
         assert heard.index(LIGHT) <= 2 * WINDOW_ACTIONS
         assert [one for one in heard if one != LIGHT] == FLOOD
 
-    async def test_an_action_that_is_committed_meanwhile_is_not_sent(self, gateway) -> None:
+    async def test_an_action_that_is_committed_meanwhile_is_not_sent(self, gateway):
         sent = await self.fill(gateway)
         await gateway.it.commit(*FLOOD[:15])
         gateway.links.clear()
         await eventually(lambda: gateway.heard["peer-a"] == sent + FLOOD[15:])
 
-    async def test_a_full_backlog_refuses_only_the_client_that_fills_it(self, gateway, monkeypatch) -> None:
+    async def test_a_full_backlog_refuses_only_the_client_that_fills_it(self, gateway, monkeypatch):
         monkeypatch.setattr(own_actions, "MAX_BACKLOG_BYTES", 1000)
         await self.fill(gateway)
         (refused,) = await gateway.role.submit([NEXT], source="flooder")
@@ -177,7 +175,7 @@ class TestFullLinks:
         await eventually(lambda: FLOOD[-1] in gateway.heard["peer-a"])
         assert isinstance((await gateway.role.submit([NEXT], source="flooder"))[0], Accepted)
 
-    async def test_one_slow_validator_delays_no_other_and_gets_the_rest_later(self, gateway) -> None:
+    async def test_one_slow_validator_delays_no_other_and_gets_the_rest_later(self, gateway):
         gateway.links.update({name: {"sent_bytes": 0} for name in VALIDATORS}, **{"peer-a": FULL})
         await gateway.flood(to=VALIDATORS[1:])
         assert len(gateway.heard["peer-a"]) <= 3 * WINDOW_ACTIONS
@@ -187,7 +185,7 @@ class TestFullLinks:
 
 
 @pytest.mark.parametrize(("bytes_per_ms", "round_trip_ms"), [(16, 80), (125, 80), (2500, 250), (125, 3000)])
-def test_the_window_fills_a_link_without_a_long_queue(bytes_per_ms: int, round_trip_ms: int) -> None:
+def test_the_window_fills_a_link_without_a_long_queue(bytes_per_ms, round_trip_ms):
     step_ms, sent, transmitted = 10, 0, [0] * (round_trip_ms // 10)
     window = SendWindow(Link(connection=1, round_trip_ms=round_trip_ms), 0)
     for now_ms in range(0, 60_000, step_ms):

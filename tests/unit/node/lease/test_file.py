@@ -1,7 +1,5 @@
 """The file lease store implements compare-and-swap without a lock, which a suspended process could hold forever."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import os
@@ -9,7 +7,6 @@ import sys
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable
 from agentworld_core.ordering.lease import LeaseRecord, LeaseWrite
@@ -28,7 +25,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "lease.json"
 
 
-async def test_a_record_is_read_as_it_was_written(path: Path) -> None:
+async def test_a_record_is_read_as_it_was_written(path):
     store = FileLeaseStore(path)
     assert await store.read() is None
     first = await store.write(wanted("a", 1, None))
@@ -39,7 +36,7 @@ async def test_a_record_is_read_as_it_was_written(path: Path) -> None:
     assert await store.read() == released == LeaseRecord(holder=None, term=1, duration_ms=1000, version="2")
 
 
-async def test_old_versions_are_deleted_and_no_temporary_files_remain(path: Path) -> None:
+async def test_old_versions_are_deleted_and_no_temporary_files_remain(path):
     store = FileLeaseStore(path)
     version = None
     for _ in range(5 * VERSIONS_KEPT):
@@ -48,7 +45,7 @@ async def test_old_versions_are_deleted_and_no_temporary_files_remain(path: Path
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
 
-async def test_a_legacy_record_in_a_regular_file_is_read_and_replaced(path: Path) -> None:
+async def test_a_legacy_record_in_a_regular_file_is_read_and_replaced(path):
     path.with_name("lease.json.000000000007").write_text('{"holder": "a", "term": 3, "duration_ms": 1000}')
     store = FileLeaseStore(path)
     assert await store.read() == LeaseRecord(holder="a", term=3, duration_ms=1000, version="7")
@@ -56,9 +53,7 @@ async def test_a_legacy_record_in_a_regular_file_is_read_and_replaced(path: Path
 
 
 @needs_linux("/proc")
-async def test_acquiring_the_lease_syncs_once_and_renewing_it_does_not_sync(
-    path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_acquiring_the_lease_syncs_once_and_renewing_it_does_not_sync(path, monkeypatch):
     synced: list[str] = []
     monkeypatch.setattr(os, "fsync", lambda number: synced.append(os.readlink(f"/proc/self/fd/{number}")))
     store = FileLeaseStore(path)
@@ -68,7 +63,7 @@ async def test_acquiring_the_lease_syncs_once_and_renewing_it_does_not_sync(
     assert len(synced) == 1
 
 
-async def test_a_stale_write_fails_even_after_its_version_was_deleted(path: Path) -> None:
+async def test_a_stale_write_fails_even_after_its_version_was_deleted(path):
     slow, quick = FileLeaseStore(path), FileLeaseStore(path)
     await quick.write(wanted("a", 1, None))
     stale = LeaseRecord(holder="slow", term=2, duration_ms=1000, version="2")
@@ -82,9 +77,7 @@ async def test_a_stale_write_fails_even_after_its_version_was_deleted(path: Path
     assert len(os.listdir(path.parent)) == VERSIONS_KEPT
 
 
-async def test_read_and_write_failures_raise_not_available(
-    path: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_read_and_write_failures_raise_not_available(path, tmp_path, text_snapshot):
     with pytest.raises(NotAvailable):
         await FileLeaseStore(tmp_path / "nowhere" / "lease.json").read()
     path.with_name("lease.json.000000000001").symlink_to("garbage")
@@ -109,14 +102,14 @@ async def test_read_and_write_failures_raise_not_available(
         "[]",
     ],
 )
-async def test_a_malformed_record_raises_not_available(path: Path, text: str, text_snapshot: SnapshotAssertion) -> None:
+async def test_a_malformed_record_raises_not_available(path, text, text_snapshot):
     path.with_name("lease.json.000000000001").symlink_to(text)
     with pytest.raises(NotAvailable) as caught:
         await FileLeaseStore(path).read()
     assert (caught.value.field, caught.value.message.partition(":")[0]) == text_snapshot
 
 
-async def test_changed_returns_once_for_a_write_by_another_store(path: Path) -> None:
+async def test_changed_returns_once_for_a_write_by_another_store(path):
     watching = FileLeaseStore(path)
     os.utime(path.parent, ns=(1, 1))  # with a coarse clock, a recent mtime could equal that of the next write
     await watching.changed()  # records the current state of the directory
@@ -130,14 +123,14 @@ async def test_changed_returns_once_for_a_write_by_another_store(path: Path) -> 
             await watching.changed()
 
 
-async def test_a_missing_directory_is_not_reported_as_a_change(tmp_path: Path) -> None:
+async def test_a_missing_directory_is_not_reported_as_a_change(tmp_path):
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(2 * POLL_SECONDS):
             await FileLeaseStore(tmp_path / "nowhere" / "lease.json").changed()
 
 
 @pytest.mark.real_time
-async def test_racing_processes_never_write_the_same_version_or_term(path: Path) -> None:
+async def test_racing_processes_never_write_the_same_version_or_term(path):
     rounds, names = 150, ("a", "b", "c")
     script = Path(__file__).with_name("racer.py")
     racers = [

@@ -1,7 +1,5 @@
 """Planned handover of the leader lease: any running node accepts the request, or explains why it is refused."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -11,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 from typer.testing import CliRunner, Result
 
 from agentworld_cli.app import FAILED, app
@@ -80,9 +77,7 @@ def others(world: MemoryWorld) -> list[str]:
     return [name for name in VALIDATORS if name != world.leader()]
 
 
-async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediately(world, text_snapshot):
     agents, actions = registrations(6)
     await world.commit("v0", actions)
     term = 1
@@ -108,9 +103,7 @@ async def test_any_node_accepts_a_transfer_request_and_commits_continue_immediat
         )
 
 
-async def test_invalid_transfers_are_refused_with_a_reason(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_invalid_transfers_are_refused_with_a_reason(world, monkeypatch, text_snapshot):
     monkeypatch.setattr(handover, "READY_TIMEOUT_SECONDS", 0.0)
     leader = world.leader() or ""
     target, away, slow = others(world)
@@ -130,7 +123,7 @@ async def test_invalid_transfers_are_refused_with_a_reason(
     assert await refusal(world, leader, transfer_request(slow, 1)) == text_snapshot(name="behind")
 
 
-async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world: MemoryWorld) -> None:
+async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world):
     leader, slow = world.leader() or "", others(world)[0]
     ledger = world.nodes[leader].node.ledger
     at_first, heights = ledger.chain, []
@@ -148,7 +141,7 @@ async def test_the_handover_waits_for_a_target_that_is_a_few_blocks_behind(world
     assert len(heights) == 3
 
 
-async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_free(world: MemoryWorld) -> None:
+async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_free(world):
     agents, actions = registrations(1)
     await world.commit("v0", actions)
     leader = world.leader() or ""
@@ -157,9 +150,7 @@ async def test_a_clean_shutdown_notifies_the_other_validators_that_the_lease_is_
     await world.commit("g0", [agents[0].act("agent.move", {"to": [1, 1]})])
 
 
-async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_decided(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_decided(world, monkeypatch):
     monkeypatch.setattr(handover, "DRAIN_TIMEOUT_SECONDS", 30.0)
     agents, actions = registrations(1)
     await world.commit("v0", actions)
@@ -196,9 +187,7 @@ async def test_a_stopping_leader_releases_the_lease_only_after_its_block_is_deci
     await eventually(lambda: world.leader() not in (None, leader), what="another leader")
 
 
-async def test_the_leader_transfer_command_hands_over_the_lease(
-    world: MemoryWorld, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_the_leader_transfer_command_hands_over_the_lease(world, tmp_path, monkeypatch, text_snapshot):
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path))
     monkeypatch.delenv("AGENTWORLD_DATA", raising=False)
     key, wrong = tmp_path / "gov.pem", tmp_path / "wrong.pem"
@@ -221,9 +210,7 @@ async def test_the_leader_transfer_command_hands_over_the_lease(
     assert again.output.strip().replace(target, "<target>") == text_snapshot
 
 
-async def test_a_member_that_trickles_its_answer_does_not_hold_up_the_leader(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_member_that_trickles_its_answer_does_not_hold_up_the_leader(world, monkeypatch):
     async def trickle(*_: object, **__: object) -> bytes:
         await asyncio.Event().wait()  # the network's own timeout does not end a response that keeps arriving
         raise AssertionError

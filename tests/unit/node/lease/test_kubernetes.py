@@ -1,7 +1,5 @@
 """Parsing, updating and watching Kubernetes Lease objects, without a real API server."""
 
-from __future__ import annotations
-
 import asyncio
 import queue
 import threading
@@ -41,16 +39,14 @@ def lease(**spec: Any) -> dict[str, Any]:
         ({"holderIdentity": "", "leaseTransitions": 4, "leaseDurationSeconds": 1}, None, 5, 1000),
     ],
 )
-def test_a_lease_object_is_parsed_into_a_record(
-    spec: dict[str, Any], holder: str | None, term: int, duration_ms: int
-) -> None:
+def test_a_lease_object_is_parsed_into_a_record(spec, holder, term, duration_ms):
     record = parse_lease_record(lease(**spec))
     assert (record.holder, record.term, record.duration_ms, record.version) == (holder, term, duration_ms, "7")
     assert parse_lease_record({**lease(), "spec": None}).term == 0
 
 
 @pytest.mark.parametrize("duration_ms", [1, 999, 1000, 1001, 15_000])
-def test_a_written_lease_round_trips_and_its_duration_is_rounded_up(duration_ms: int) -> None:
+def test_a_written_lease_round_trips_and_its_duration_is_rounded_up(duration_ms):
     wanted = LeaseWrite(holder="v0", term=3, duration_ms=duration_ms, expected_version="9")
     body = lease_body(lease(strategy="kept"), wanted, now=NOW)
     record = parse_lease_record(body)
@@ -61,7 +57,7 @@ def test_a_written_lease_round_trips_and_its_duration_is_rounded_up(duration_ms:
     assert "managedFields" not in body["metadata"]
 
 
-def test_acquire_time_changes_only_with_the_term() -> None:
+def test_acquire_time_changes_only_with_the_term():
     held = lease(holderIdentity="v0", leaseTransitions=2, acquireTime="before", renewTime="before")
     same = LeaseWrite(holder="v0", term=3, duration_ms=1000, expected_version="7")
     renewed = lease_body(held, same, now=NOW)["spec"]
@@ -73,7 +69,7 @@ def test_acquire_time_changes_only_with_the_term() -> None:
     assert lease_body(held, released, now=NOW)["spec"]["holderIdentity"] == ""
 
 
-async def test_requests_to_the_api_server_ignore_http_proxy(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_to_the_api_server_ignore_http_proxy(monkeypatch):
     async def answer(request: web.Request) -> web.Response:
         return web.json_response({"type": "ADDED", "object": lease()} if "watch" in request.query else lease())
 
@@ -111,9 +107,7 @@ class Api:
 @pytest.mark.parametrize(
     "error", [None, requests.ConnectionError("Read timed out."), pykube.exceptions.HTTPError(410, "too old")]
 )
-async def test_a_watch_that_ends_is_restarted_without_logging(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception | None
-) -> None:
+async def test_a_watch_that_ends_is_restarted_without_logging(monkeypatch, caplog, error):
     caplog.set_level("INFO")
     api = Api(monkeypatch, (1, error), (2, error), (1, None))
     watch = LeaseWatch("l", api.watch)
@@ -134,9 +128,7 @@ async def test_a_watch_that_ends_is_restarted_without_logging(
         NotImplementedError("a way to authenticate that pykube does not know"),
     ],
 )
-async def test_a_failing_watch_is_retried_and_logged_once_per_outage(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, error: Exception
-) -> None:
+async def test_a_failing_watch_is_retried_and_logged_once_per_outage(monkeypatch, caplog, error):
     caplog.set_level("INFO")
     api = Api(monkeypatch, (0, error), (0, error), (1, None), (0, error))
     watch = LeaseWatch("l", api.watch)
@@ -150,7 +142,7 @@ async def test_a_failing_watch_is_retried_and_logged_once_per_outage(
 
 
 @pytest.mark.slow
-async def test_a_stopped_watch_neither_notifies_nor_logs(caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_stopped_watch_neither_notifies_nor_logs(caplog):
     caplog.set_level("INFO")
     more = threading.Event()
     ended = threading.Event()
@@ -190,7 +182,7 @@ class ScriptedLeases:
         raise event
 
 
-async def test_a_watched_record_is_used_only_while_the_watch_runs_and_does_not_lag() -> None:
+async def test_a_watched_record_is_used_only_while_the_watch_runs_and_does_not_lag():
     leases = ScriptedLeases()
     store = KubernetesLeaseStore(cast("KubernetesLeases", leases), "l")
 
@@ -211,7 +203,7 @@ async def test_a_watched_record_is_used_only_while_the_watch_runs_and_does_not_l
     await asyncio.wait([waiting])
 
 
-async def test_credentials_are_read_again_after_five_minutes(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_credentials_are_read_again_after_five_minutes(monkeypatch):
     async def answer(_request: web.Request) -> web.Response:
         return web.json_response(lease())
 

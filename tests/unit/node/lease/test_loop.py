@@ -1,14 +1,11 @@
 """The lease loop allows at most one holder however the store fails, and acquires a free lease without delay."""
 
-from __future__ import annotations
-
 import asyncio
 import itertools
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import suppress
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NotAvailable, StateMismatch
 from agentworld_core.ordering.lease import LeaseRecord, LeaseTimings, LeaseWrite
@@ -148,7 +145,7 @@ async def shelf() -> AsyncIterator[RecordingLease]:
             assert owners.setdefault(term, name) == name
 
 
-async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term(shelf: RecordingLease) -> None:
+async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term(shelf):
     one = Candidate("a", shelf).start()
     await watch([one], 20)
     assert one.views == [(one.views[0][0], 1, "a")]
@@ -157,7 +154,7 @@ async def test_a_single_candidate_acquires_and_renews_the_lease_in_one_term(shel
     assert max(later - earlier for earlier, later in itertools.pairwise(times)) < DEADLINE
 
 
-async def test_exactly_one_of_many_candidates_wins(shelf: RecordingLease) -> None:
+async def test_exactly_one_of_many_candidates_wins(shelf):
     candidates = [Candidate(name, shelf).start() for name in "abcdef"]
     for one in candidates:
         one.store.before = one.store.slow
@@ -167,9 +164,7 @@ async def test_exactly_one_of_many_candidates_wins(shelf: RecordingLease) -> Non
 
 
 @pytest.mark.parametrize("trouble", ["broken", "silent"])
-async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquires_the_lease(
-    shelf: RecordingLease, trouble: str
-) -> None:
+async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquires_the_lease(shelf, trouble):
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 5)
     second.start()
@@ -186,7 +181,7 @@ async def test_a_holder_cut_off_from_the_store_steps_down_before_another_acquire
     assert first.loop.view == (2, "b")
 
 
-async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards(shelf: RecordingLease) -> None:
+async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards(shelf):
     candidates = [Candidate(name, shelf).start() for name in "abc"]
     await watch(candidates, 5)
     for one in candidates:
@@ -200,7 +195,7 @@ async def test_the_lease_has_no_holder_during_a_store_outage_and_one_afterwards(
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_released_lease_is_acquired_before_it_would_expire(shelf: RecordingLease, speed: str) -> None:
+async def test_a_released_lease_is_acquired_before_it_would_expire(shelf, speed):
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     for one in candidates:
@@ -219,9 +214,7 @@ async def test_a_released_lease_is_acquired_before_it_would_expire(shelf: Record
 
 
 @pytest.mark.parametrize("speed", ["at_once", "slow"])
-async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiting(
-    shelf: RecordingLease, speed: str
-) -> None:
+async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiting(shelf, speed):
     candidates = {name: Candidate(name, shelf).start() for name in "abcdef"}
     everybody = list(candidates.values())
     await watch(everybody, 5)
@@ -242,7 +235,7 @@ async def test_a_handover_goes_to_its_target_although_other_candidates_are_waiti
         assert holder(everybody) is new
 
 
-async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_duration(shelf: RecordingLease) -> None:
+async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_duration(shelf):
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
@@ -253,9 +246,7 @@ async def test_a_handover_to_an_absent_node_leaves_the_lease_unheld_for_one_dura
     assert holder(candidates) is not None
 
 
-async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(
-    shelf: RecordingLease, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(shelf, text_snapshot):
     one, other = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([one], 2)
     one.store.before = one.store.broken
@@ -271,7 +262,7 @@ async def test_a_handover_that_cannot_be_written_keeps_the_current_holder(
     assert {record.holder for _, record in shelf.writes} == {"a"}
 
 
-async def test_release_by_a_non_holder_reads_once_and_writes_nothing(shelf: RecordingLease) -> None:
+async def test_release_by_a_non_holder_reads_once_and_writes_nothing(shelf):
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 2)
     writes = len(shelf.writes)
@@ -280,7 +271,7 @@ async def test_release_by_a_non_holder_reads_once_and_writes_nothing(shelf: Reco
     assert len(shelf.writes) == writes
 
 
-async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back(shelf: RecordingLease) -> None:
+async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back(shelf):
     candidates = [Candidate(name, shelf).start() for name in "ab"]
     await watch(candidates, 5)
     old = holder(candidates)
@@ -291,7 +282,7 @@ async def test_an_unfit_holder_releases_the_lease_and_does_not_take_it_back(shel
     assert holder(candidates) is not old
 
 
-async def test_a_holder_reacquires_the_lease_above_the_term_floor(shelf: RecordingLease) -> None:
+async def test_a_holder_reacquires_the_lease_above_the_term_floor(shelf):
     one = Candidate("a", shelf).start()
     await watch([one], 2)
     one.floor = 41
@@ -299,7 +290,7 @@ async def test_a_holder_reacquires_the_lease_above_the_term_floor(shelf: Recordi
     assert one.loop.view == (42, "a")
 
 
-async def test_pokes_trigger_an_immediate_read_and_are_rate_limited(shelf: RecordingLease) -> None:
+async def test_pokes_trigger_an_immediate_read_and_are_rate_limited(shelf):
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -315,7 +306,7 @@ async def test_pokes_trigger_an_immediate_read_and_are_rate_limited(shelf: Recor
     assert watching.loop.view == (1, None)
 
 
-async def test_only_writes_by_other_nodes_trigger_an_immediate_read(shelf: RecordingLease) -> None:
+async def test_only_writes_by_other_nodes_trigger_an_immediate_read(shelf):
     holding, watching = Candidate("a", shelf).start(), Candidate("b", shelf)
     watching.wanted = False
     watching.start()
@@ -334,9 +325,7 @@ async def test_only_writes_by_other_nodes_trigger_an_immediate_read(shelf: Recor
 
 
 @pytest.mark.parametrize("watched", [True, False])
-async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed_renewal(
-    shelf: RecordingLease, watched: bool
-) -> None:
+async def test_an_expired_lease_is_acquired_one_duration_after_the_last_observed_renewal(shelf, watched):
     shelf.watched = watched
     first, second = Candidate("a", shelf).start(), Candidate("b", shelf)
     await watch([first], 1.2)
@@ -368,7 +357,7 @@ async def pair(shelf: RecordingLease) -> tuple[RecordingLease, Candidate, Candid
 Pair = tuple[RecordingLease, Candidate, Candidate]
 
 
-async def test_a_watched_lease_costs_one_write_in_two_retry_periods_and_no_reads(pair: Pair) -> None:
+async def test_a_watched_lease_costs_one_write_in_two_retry_periods_and_no_reads(pair):
     shelf, holding, following = pair
     reads, writes = (holding.store.reads, following.store.reads), len(shelf.writes)
     await asyncio.sleep(60)
@@ -378,9 +367,7 @@ async def test_a_watched_lease_costs_one_write_in_two_retry_periods_and_no_reads
 
 
 @pytest.mark.parametrize(("watch_is_dead", "lateness"), [(False, 0.06), (True, 1.06)])
-async def test_a_follower_takes_over_one_duration_after_the_last_renewal(
-    pair: Pair, watch_is_dead: bool, lateness: float
-) -> None:
+async def test_a_follower_takes_over_one_duration_after_the_last_renewal(pair, watch_is_dead, lateness):
     shelf, holding, following = pair
     following.store.watch_is_dead = watch_is_dead
     await asyncio.sleep(4)
@@ -391,7 +378,7 @@ async def test_a_follower_takes_over_one_duration_after_the_last_renewal(
     assert 15 <= taken - last <= 15 + lateness
 
 
-async def test_nodes_whose_watches_die_silently_poll_and_keep_their_view(pair: Pair) -> None:
+async def test_nodes_whose_watches_die_silently_poll_and_keep_their_view(pair):
     _, holding, following = pair
     holding.store.watch_is_dead = following.store.watch_is_dead = True
     await asyncio.sleep(60)
@@ -399,7 +386,7 @@ async def test_nodes_whose_watches_die_silently_poll_and_keep_their_view(pair: P
 
 
 @pytest.mark.parametrize("watch_is_dead", [False, True])
-async def test_a_holder_never_overwrites_a_write_that_it_has_not_seen(pair: Pair, watch_is_dead: bool) -> None:
+async def test_a_holder_never_overwrites_a_write_that_it_has_not_seen(pair, watch_is_dead):
     shelf, holding, _ = pair
     holding.store.watch_is_dead = watch_is_dead
     edited = shelf.lease.write(
@@ -409,7 +396,7 @@ async def test_a_holder_never_overwrites_a_write_that_it_has_not_seen(pair: Pair
     assert (holding.loop.is_held, holding.loop.view, shelf.lease.record) == (False, (2, "c"), edited)
 
 
-async def test_a_holder_keeps_the_lease_if_one_request_hangs(pair: Pair) -> None:
+async def test_a_holder_keeps_the_lease_if_one_request_hangs(pair):
     _, holding, _ = pair
     holding.store.before = holding.store.silent
     await asyncio.sleep(4)
@@ -418,7 +405,7 @@ async def test_a_holder_keeps_the_lease_if_one_request_hangs(pair: Pair) -> None
     assert [view[1:] for view in holding.views] == [(1, "a")]
 
 
-async def test_a_poke_reads_the_store_although_the_watch_works(pair: Pair) -> None:
+async def test_a_poke_reads_the_store_although_the_watch_works(pair):
     _, _, following = pair
     reads = following.store.reads
     following.loop.poke()
@@ -426,7 +413,7 @@ async def test_a_poke_reads_the_store_although_the_watch_works(pair: Pair) -> No
     assert following.store.reads == reads + 1
 
 
-async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held(shelf: RecordingLease) -> None:
+async def test_an_on_demand_lease_is_read_only_while_it_is_wanted_or_held(shelf):
     one = Candidate("a", shelf, on_demand=True)
     one.wanted = False
     one.start()

@@ -1,7 +1,5 @@
 """The timeline's action counts are exact, and are cached so that the history is read only once."""
 
-from __future__ import annotations
-
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -23,13 +21,13 @@ class Blocks:
 
 
 @given(st.lists(st.tuples(st.integers(1, 4 * SPAN_BLOCKS), st.integers(1, 4 * SPAN_BLOCKS))))
-def test_counts_equal_those_of_a_direct_read(ranges: list[tuple[int, int]]) -> None:
+def test_counts_equal_those_of_a_direct_read(ranges):
     blocks = Blocks()
     for start, end in ranges:
         assert blocks.counts.between(start, end) == blocks.read(start, end)
 
 
-def test_a_long_history_is_read_once_and_in_short_steps() -> None:
+def test_a_long_history_is_read_once_and_in_short_steps():
     blocks = Blocks()
     blocks.counts.between(1, 100 * SPAN_BLOCKS)
     assert max(blocks.reads) <= SPAN_BLOCKS
@@ -38,7 +36,7 @@ def test_a_long_history_is_read_once_and_in_short_steps() -> None:
     assert sum(blocks.reads) <= 2 * SPAN_BLOCKS
 
 
-def test_counts_of_a_partly_pruned_span_are_not_cached() -> None:
+def test_counts_of_a_partly_pruned_span_are_not_cached():
     blocks = Blocks()
     blocks.first_height = SPAN_BLOCKS + 10
     assert blocks.counts.between(SPAN_BLOCKS, 2 * SPAN_BLOCKS)[1] == SPAN_BLOCKS - 10

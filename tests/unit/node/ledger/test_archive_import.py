@@ -1,7 +1,5 @@
 """An imported data directory equals the exported world byte for byte, and an interrupted import resumes."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -13,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.export import export
 from agentworld_client.audit.verifier import Verifier
@@ -30,7 +27,6 @@ from agentworld_node.storage.world_file import WorldFile
 from tests.unit.client.chain_source import ChainSource, a_chain
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.material import registrations
-from tests.unit.node.running import MemoryWorld
 
 pytestmark = pytest.mark.quick
 
@@ -72,9 +68,7 @@ async def interrupt(archive: Path, folder: Path, height: int) -> None:
 
 class TestSuccessfulImport:
     @pytest.mark.slow
-    async def test_the_directory_equals_the_source_and_exports_to_the_same_archive(
-        self, chain: Chain, archive: Path, tmp_path: Path
-    ) -> None:
+    async def test_the_directory_equals_the_source_and_exports_to_the_same_archive(self, chain, archive, tmp_path):
         report = await import_archive(archive, tmp_path / "data", trusted_genesis=genesis_hash(chain.genesis))
         assert (report.height, report.state_root, report.replayed) == (HEIGHT, chain.state.state_root, True)
         assert names_in(tmp_path) == ["data", "world.tar"]
@@ -84,7 +78,7 @@ class TestSuccessfulImport:
             assert await source.genesis() == chain.genesis
             assert (await Verifier(chain.genesis, replay=True).verify(source)).height == HEIGHT
             await export(source, tmp_path / "again.tar")
-        assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
+        assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()
         with closing(Ledger.open(tmp_path / "data", chain.genesis)) as ledger:
             assert list(ledger.chain.tree.items()) == list(chain.state.tree.items())
             assert ledger.chain == chain.state
@@ -92,14 +86,14 @@ class TestSuccessfulImport:
             assert {blob: ledger.blob(blob) for blob in chain.blobs} == chain.blobs
             assert ledger.receipt(chain.bundles[6].batch.actions[0].action_id).code == "unauthorized"
 
-    async def test_a_world_without_blocks_is_imported(self, chain: Chain, tmp_path: Path) -> None:
+    async def test_a_world_without_blocks_is_imported(self, chain, tmp_path):
         await export(ChainSource(chain), tmp_path / "empty.tar", height=0)
         assert (await import_archive(tmp_path / "empty.tar", tmp_path / "data")).height == 0
         with closing(DataDirSource(tmp_path / "data")) as source:
             assert await source.tip() is None
 
     @pytest.mark.slow
-    async def test_a_node_continues_from_an_imported_directory(self, alone: MemoryWorld, tmp_path: Path) -> None:
+    async def test_a_node_continues_from_an_imported_directory(self, alone, tmp_path):
         (first,) = await alone.start("v0")
         agents, actions = registrations(3)
         await alone.commit("v0", actions)
@@ -121,7 +115,7 @@ class TestSuccessfulImport:
 
 
 class TestFailedImport:
-    async def test_an_invalid_archive_leaves_no_files(self, archive: Path, tmp_path: Path) -> None:
+    async def test_an_invalid_archive_leaves_no_files(self, archive, tmp_path):
         with pytest.raises(VerificationFailed):
             await import_archive(archive, tmp_path / "data", trusted_genesis="a" * 64)
         damage(archive)
@@ -129,7 +123,7 @@ class TestFailedImport:
             await import_archive(archive, tmp_path / "data")
         assert names_in(tmp_path) == ["world.tar"]
 
-    async def test_a_resumed_import_still_checks_the_snapshot(self, archive: Path, tmp_path: Path) -> None:
+    async def test_a_resumed_import_still_checks_the_snapshot(self, archive, tmp_path):
         await interrupt(archive, tmp_path / "data", HEIGHT)
         with tarfile.open(archive) as entries:
             last_chunk = entries.getmembers()[-1]
@@ -139,9 +133,7 @@ class TestFailedImport:
         assert names_in(tmp_path) == ["world.tar"]
 
     @pytest.mark.parametrize("part", ["put", "put_block"])
-    async def test_a_full_disk_is_reported_and_leaves_no_files(
-        self, archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, part: str
-    ) -> None:
+    async def test_a_full_disk_is_reported_and_leaves_no_files(self, archive, tmp_path, monkeypatch, part):
         def full(*_: object, **__: object) -> None:
             raise StorageFull("no space is left", field="path", value=tmp_path)
 
@@ -152,8 +144,8 @@ class TestFailedImport:
 
     @pytest.mark.parametrize("what", ["file", "folder"])
     async def test_an_existing_file_or_nonempty_directory_is_not_overwritten(
-        self, archive: Path, tmp_path: Path, what: str, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, archive, tmp_path, what, text_snapshot
+    ):
         place = tmp_path / "data"
         if what == "file":
             place.write_text("mine")
@@ -166,7 +158,7 @@ class TestFailedImport:
         assert caught.value.message == text_snapshot
         assert names_in(tmp_path) == before
 
-    async def test_a_concurrent_import_into_the_same_directory_is_refused(self, archive: Path, tmp_path: Path) -> None:
+    async def test_a_concurrent_import_into_the_same_directory_is_refused(self, archive, tmp_path):
         create_dirs(LOCAL_FILES, tmp_path / ".data.import")
         lock = LOCAL_FILES.lock(tmp_path / ".data.import" / "lock")
         with pytest.raises(DataDirLocked):
@@ -192,9 +184,7 @@ asyncio.run(import_archive(Path(sys.argv[1]), Path(sys.argv[2]), progress=die))
 
 
 @pytest.mark.slow
-async def test_a_killed_import_leaves_no_data_directory_and_the_next_one_resumes(
-    chain: Chain, archive: Path, tmp_path: Path
-) -> None:
+async def test_a_killed_import_leaves_no_data_directory_and_the_next_one_resumes(chain, archive, tmp_path):
     words: list[Any] = [sys.executable, "-c", KILLED, archive, tmp_path / "data"]
     ended = await asyncio.to_thread(subprocess.run, words, timeout=60)
     assert ended.returncode == -9
@@ -205,20 +195,18 @@ async def test_a_killed_import_leaves_no_data_directory_and_the_next_one_resumes
 
 
 @pytest.mark.slow
-async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive: Path, tmp_path: Path) -> None:
+async def test_the_blocks_survive_ctrl_c_and_a_mistyped_genesis_hash(archive, tmp_path):
     await interrupt(archive, tmp_path / "data", 5)
     with pytest.raises(VerificationFailed):
         await import_archive(archive, tmp_path / "data", trusted_genesis="a" * 64)
     assert (await import_archive(archive, tmp_path / "data")).stored_blocks == 5
     await export(source := DataDirSource(tmp_path / "data"), tmp_path / "again.tar")
     source.close()
-    assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()  # noqa: ASYNC240
+    assert (tmp_path / "again.tar").read_bytes() == archive.read_bytes()
 
 
 @pytest.mark.slow
-async def test_the_directory_is_renamed_only_after_it_is_synced(
-    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_directory_is_renamed_only_after_it_is_synced(archive, tmp_path, monkeypatch):
     synced: list[list[str]] = []
 
     def note(folder: Path) -> None:
@@ -239,9 +227,7 @@ async def test_the_directory_is_renamed_only_after_it_is_synced(
 
 
 @pytest.mark.slow
-async def test_the_directory_is_deleted_if_its_rename_cannot_be_synced(
-    archive: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_directory_is_deleted_if_its_rename_cannot_be_synced(archive, tmp_path, monkeypatch):
     sync_folder = LOCAL_FILES.sync_dir
 
     def fail(folder: Path) -> None:

@@ -1,11 +1,8 @@
 """A power cut at any point loses no acknowledged block, vote or revocation."""
 
-from __future__ import annotations
-
 import asyncio
 import os
 import random
-from pathlib import Path
 
 import pytest
 
@@ -76,7 +73,7 @@ async def live(ledger: Ledger, chain: Chain, known: Acknowledged, rng: random.Ra
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_power_cuts_lose_no_acknowledged_write(tmp_path: Path, chain: Chain, seed: int) -> None:
+def test_power_cuts_lose_no_acknowledged_write(tmp_path, chain, seed):
     rng, known, folder = random.Random(seed), Acknowledged(), tmp_path / "data"
     folder.mkdir()
 

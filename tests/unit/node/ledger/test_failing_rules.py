@@ -1,7 +1,5 @@
 """A node reports the rules that fail, without quoting the state, until they work again."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import logging
@@ -103,9 +101,7 @@ async def town(tmp_path: Path) -> AsyncIterator[Town]:
 
 
 @pytest.mark.slow
-async def test_every_kind_of_failure_is_reported_until_its_rule_works_or_is_replaced(
-    town: Town, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_every_kind_of_failure_is_reported_until_its_rule_works_or_is_replaced(town, caplog, monkeypatch):
     assert await town.act("town.refuse") == "denied"
     for _ in range(3):
         assert await town.act("town.divide", by=0) == "rule_failed"
@@ -163,7 +159,7 @@ async def test_every_kind_of_failure_is_reported_until_its_rule_works_or_is_repl
         ("trap", 'File "a\nb.py", line 3: KeyError', "", ""),
     ],
 )
-def test_only_the_place_and_the_type_of_an_error_are_kept(code: str, text: str, place: str, error: str) -> None:
+def test_only_the_place_and_the_type_of_an_error_are_kept(code, text, place, error):
     rule = failing_rules.parse_failure(ACTION, code, text)
     assert rule == FailingRule(trigger=ACTION, code=code, place=place, error=error)
 
@@ -173,7 +169,7 @@ def failure(trigger: str, line: int = 1, **fields: Any) -> Failure:
     return Failure(**{"module_id": "a", "activation": "1@0", "rule": rule, "subject": "k", "time_ms": 0, **fields})
 
 
-def test_a_player_can_neither_hide_a_beat_failure_nor_flood_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_a_player_can_neither_hide_a_beat_failure_nor_flood_the_log(caplog):
     rules = FailingRules()
     rules.add(failure(BEAT, beat=1))
     with caplog.at_level(logging.WARNING):
@@ -184,7 +180,7 @@ def test_a_player_can_neither_hide_a_beat_failure_nor_flood_the_log(caplog: pyte
     assert len(caplog.records) == failing_rules.MAX_LOG_LINES
 
 
-def test_a_success_ends_a_failure_only_after_a_quiet_period() -> None:
+def test_a_success_ends_a_failure_only_after_a_quiet_period():
     rules = FailingRules()
     rules.add(failure(ACTION))
     rules.note_successes(ACTION, {"another kind"})
@@ -195,14 +191,14 @@ def test_a_success_ends_a_failure_only_after_a_quiet_period() -> None:
 
 
 @pytest.mark.parametrize("trigger", [ACTION, EVENT])
-def test_a_failure_that_is_never_retried_expires(trigger: str) -> None:
+def test_a_failure_that_is_never_retried_expires(trigger):
     rules = FailingRules()
     rules.add(failure(trigger))
     assert not rules.current("a", "1@0", now_ms=failing_rules.EXPIRY_MS)
 
 
 @pytest.mark.slow
-def test_the_period_of_a_beat_rule_is_known_from_its_first_failure() -> None:
+def test_the_period_of_a_beat_rule_is_known_from_its_first_failure():
     source = "from agentworld import every_beat\n" + "".join(
         f"@every_beat({beats})\ndef rule_{beats}(state):\n    pass\n" for beats in (1, 7, 3600)
     )
@@ -215,7 +211,7 @@ def test_the_period_of_a_beat_rule_is_known_from_its_first_failure() -> None:
     assert rules.current("a", "1@0", now_ms=failing_rules.QUIET_MS)
 
 
-def test_a_rare_beat_rule_stays_reported_between_its_calls() -> None:
+def test_a_rare_beat_rule_stays_reported_between_its_calls():
     rules, late_ms = FailingRules(), 10 * failing_rules.EXPIRY_MS
     rules.add(failure(BEAT, beat=86_400))
     rules.note_beat(90_000)
@@ -228,6 +224,6 @@ def test_a_rare_beat_rule_stays_reported_between_its_calls() -> None:
 
 
 @pytest.mark.parametrize("stored", ["{", "[1]", '[{"from_a_later_release": 1}]'])
-def test_an_unreadable_record_does_not_stop_the_node(stored: str, caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unreadable_record_does_not_stop_the_node(stored, caplog):
     assert FailingRules(stored).encoded == "[]"
     assert "ignoring the stored" in caplog.text

@@ -1,7 +1,5 @@
 """The most expensive recent call of each module."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_client.nodes.status import FuelUse
@@ -12,7 +10,7 @@ from tests.unit.core.world.modules.test_fuel import create_world
 pytestmark = pytest.mark.quick
 
 
-def test_a_peak_lasts_for_an_hour_or_until_the_next_version_and_has_the_current_limit() -> None:
+def test_a_peak_lasts_for_an_hour_or_until_the_next_version_and_has_the_current_limit():
     world, peaks = create_world(lambda _: {}, rules=GOVERNED_FUEL), FuelPeaks()
     for time_ms, fuel in ((0, 900), (1, 5), (SLOT_MS, 70)):
         peaks.record(world.tree, {"lake": fuel}, time_ms=time_ms)

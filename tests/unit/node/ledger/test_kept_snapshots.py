@@ -1,7 +1,5 @@
 """Sparse snapshots stay on disk for as long as their blocks, and readers start from the nearest one."""
 
-from __future__ import annotations
-
 import sqlite3
 from collections.abc import Iterator
 from contextlib import closing
@@ -60,7 +58,7 @@ async def starts(folder: Path, chain: Chain) -> list[int]:
         return [(await chain_before(source, chain.genesis, height)).height for height in range(3, 19, 3)]
 
 
-async def test_kept_snapshots_survive_a_restart_gc_and_a_copy(tmp_path: Path, chain: Chain) -> None:
+async def test_kept_snapshots_survive_a_restart_gc_and_a_copy(tmp_path, chain):
     await fill(tmp_path / "data", chain, retain=1, upto=10)
     await fill(tmp_path / "data", chain, retain=1)
     assert collect(tmp_path / "data").removed.blobs == 0
@@ -68,7 +66,7 @@ async def test_kept_snapshots_survive_a_restart_gc_and_a_copy(tmp_path: Path, ch
     assert await starts(tmp_path / "copy", chain) == STARTS
 
 
-async def test_retained_snapshots_of_an_older_directory_are_adopted(tmp_path: Path, chain: Chain) -> None:
+async def test_retained_snapshots_of_an_older_directory_are_adopted(tmp_path, chain):
     await fill(tmp_path, chain)
     remove_kept_snapshots(tmp_path)
     (tmp_path / "states").mkdir()
@@ -83,7 +81,7 @@ async def test_retained_snapshots_of_an_older_directory_are_adopted(tmp_path: Pa
 
 
 @pytest.mark.parametrize("damage", ["DELETE FROM blobs", "UPDATE blobs SET size = 1"])
-async def test_damaged_kept_snapshot_is_skipped_and_repaired(tmp_path: Path, chain: Chain, damage: str) -> None:
+async def test_damaged_kept_snapshot_is_skipped_and_repaired(tmp_path, chain, damage):
     await fill(tmp_path, chain, retain=1)
     change(tmp_path, f"{damage} WHERE hash = x'{snapshot_of(chain, 9)[0]}'")
     assert await starts(tmp_path, chain) == [3, 3, 3, 3, 15, 18]
@@ -94,7 +92,7 @@ async def test_damaged_kept_snapshot_is_skipped_and_repaired(tmp_path: Path, cha
 
 
 @pytest.mark.quick
-async def test_pruning_deletes_kept_snapshots_except_for_shared_chunks(tmp_path: Path, chain: Chain) -> None:
+async def test_pruning_deletes_kept_snapshots_except_for_shared_chunks(tmp_path, chain):
     assert set(snapshot_of(chain, 3)) & set(snapshot_of(chain, 18))
     await fill(tmp_path, chain, retain=1)
     for height, nearest in ((8, 15), (16, 0)):

@@ -1,7 +1,5 @@
 """A node's ledger: commits, queries, recovery after a restart, snapshot retention and disk failures."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
@@ -15,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.consensus.events import LockedValue
@@ -92,8 +89,8 @@ def heights(folder: Path) -> list[int]:
 
 class TestApply:
     async def test_a_restart_keeps_all_blocks_and_replays_only_those_after_the_last_snapshot(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, tmp_path, chain, monkeypatch
+    ):
         ledger = await filled(tmp_path, chain)
         assert (ledger.height, ledger.chain.state_root) == (7, chain.state.state_root)
         ledger.close()
@@ -103,8 +100,8 @@ class TestApply:
             assert [again.bundle(height) for height in range(1, 8)] == chain.bundles
 
     async def test_a_known_block_is_ignored_and_a_block_after_a_gap_is_refused(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, tmp_path, ledger, chain, text_snapshot
+    ):
         await grow(ledger, chain, 2)
         assert not await ledger.apply(chain.bundles[0])
         with pytest.raises(StateMismatch) as caught:
@@ -114,7 +111,7 @@ class TestApply:
         assert ledger.height == 2
         assert heights(tmp_path) == [1, 2]
 
-    async def test_an_invalid_block_is_refused_before_anything_is_written(self, ledger: Ledger, chain: Chain) -> None:
+    async def test_an_invalid_block_is_refused_before_anything_is_written(self, ledger, chain):
         await grow(ledger, chain, 1)
         short = with_fields(chain.bundles[1], "certificate", votes=chain.bundles[1].certificate.votes[:2])
         with pytest.raises(Unauthorized):
@@ -124,16 +121,12 @@ class TestApply:
         assert (ledger.height, ledger.failure) == (1, None)
         assert await ledger.apply(chain.bundles[1])
 
-    async def test_concurrent_applies_of_one_block_commit_it_once(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_concurrent_applies_of_one_block_commit_it_once(self, tmp_path, ledger, chain):
         outcomes = await asyncio.gather(*(ledger.apply(chain.bundles[0]) for _ in range(5)))
         assert sorted(outcomes) == [False] * 4 + [True]
         assert heights(tmp_path) == [1]
 
-    async def test_a_started_commit_finishes_even_if_its_caller_is_cancelled(
-        self, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_a_started_commit_finishes_even_if_its_caller_is_cancelled(self, ledger, chain):
         heard: list[int] = []
         ledger.on_commit(lambda bundle: heard.append(bundle.block.height))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
@@ -145,7 +138,7 @@ class TestApply:
         await ledger.wait_until_idle()
         assert (ledger.height, heard) == (1, [1])
 
-    async def test_each_commit_notifies_listeners_and_wakes_waiters(self, ledger: Ledger, chain: Chain) -> None:
+    async def test_each_commit_notifies_listeners_and_wakes_waiters(self, ledger, chain):
         heard: list[int] = []
         ledger.on_commit(lambda bundle: heard.append(bundle.block.height))
         waiting = asyncio.create_task(ledger.wait_height(2, seconds=20))
@@ -155,9 +148,7 @@ class TestApply:
         assert await waiting
         assert heard == [1, 2, 3]
 
-    async def test_an_execution_mismatch_in_a_certified_block_stops_the_ledger(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_an_execution_mismatch_in_a_certified_block_stops_the_ledger(self, tmp_path, ledger, chain):
         wrong = Chain(chain.genesis).propose_with(
             lambda block: dataclasses.replace(block, state_root="a" * 64), register("ada")
         )
@@ -171,7 +162,7 @@ class TestApply:
 
 
 class TestReads:
-    async def test_encoded_blocks_are_the_encoding_of_the_bundles(self, ledger: Ledger, chain: Chain) -> None:
+    async def test_encoded_blocks_are_the_encoding_of_the_bundles(self, ledger, chain):
         await grow(ledger, chain)
         whole = ledger.encoded_blocks(1, limit=64, max_bytes=10**9)
         assert whole == encode(Blocks(tuple(chain.bundles)))
@@ -179,7 +170,7 @@ class TestReads:
         assert decode(Blocks, ledger.encoded_blocks(3, limit=9, max_bytes=1)).bundles == (chain.bundles[2],)
         assert decode(Blocks, ledger.encoded_blocks(8, limit=9, max_bytes=1)).bundles == ()
 
-    async def test_long_lists_of_blocks_are_encoded_like_short_ones(self, tmp_path: Path) -> None:
+    async def test_long_lists_of_blocks_are_encoded_like_short_ones(self, tmp_path):
         chain = Chain()
         for _ in range(30):
             chain.commit()
@@ -187,7 +178,7 @@ class TestReads:
         assert ledger.encoded_blocks(1, limit=64, max_bytes=10**9) == encode(Blocks(tuple(chain.bundles)))
         ledger.close()
 
-    async def test_blocks_receipts_and_directories_are_found(self, ledger: Ledger, chain: Chain) -> None:
+    async def test_blocks_receipts_and_directories_are_found(self, ledger, chain):
         await grow(ledger, chain)
         block_hash = ledger.block_hash(2)
         assert block_hash == content_id(encode(chain.bundles[1].block))
@@ -201,7 +192,7 @@ class TestReads:
         assert ledger.directory(1) == ledger.directory(None) == chain.genesis.directory
         assert ledger.directory(2) is None
 
-    async def test_state_comes_with_a_proof_of_presence_or_absence(self, ledger: Ledger, chain: Chain) -> None:
+    async def test_state_comes_with_a_proof_of_presence_or_absence(self, ledger, chain):
         await grow(ledger, chain)
         answer = StateView.of(ledger.chain).read("agent/ada", proof=True)
         assert answer["found"]
@@ -216,8 +207,8 @@ class TestReads:
         assert not StateView.of(ledger.chain).read("x" * 5000, proof=False)["found"]
 
     async def test_events_are_those_of_the_execution_and_a_lost_journal_fails_only_its_block(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+        self, tmp_path, ledger, chain
+    ):
         await grow(ledger, chain)
         document = ledger.block_events(1)
         assert [event["event_id"] for event in document["events"]] == [
@@ -232,9 +223,7 @@ class TestReads:
             ledger.block_events(1)
         assert (ledger.block_events(2)["height"], ledger.failure) == (2, None)
 
-    async def test_reading_a_damaged_block_requests_its_blobs(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_reading_a_damaged_block_requests_its_blobs(self, tmp_path, ledger, chain):
         await grow(ledger, chain)
         asked: list[str] = []
         ledger.on_damaged = asked.append
@@ -255,9 +244,7 @@ class TestReads:
 
 
 class TestRestart:
-    async def test_a_damaged_snapshot_falls_back_to_the_one_before(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_damaged_snapshot_falls_back_to_the_one_before(self, tmp_path, chain, monkeypatch):
         (await filled(tmp_path, chain)).close()
         manifest_of_6 = chain.bundles[5].block.snapshot_ref
         flip_blob(tmp_path, manifest_of_6)
@@ -271,9 +258,7 @@ class TestRestart:
         assert executed == [7], "executing the suffix has healed the snapshot"
         ledger.close()
 
-    async def test_recovery_replays_from_genesis_if_no_snapshot_is_complete(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_recovery_replays_from_genesis_if_no_snapshot_is_complete(self, tmp_path, chain, monkeypatch):
         (await filled(tmp_path, chain)).close()
         for height in (3, 6):
             manifest = load_manifest(chain.bundles[height - 1].block.snapshot_ref, chain.blobs.__getitem__)
@@ -284,7 +269,7 @@ class TestRestart:
         assert executed == [1, 2, 3, 4, 5, 6, 7]
         ledger.close()
 
-    async def test_directory_changes_survive_a_restart_from_a_snapshot(self, tmp_path: Path) -> None:
+    async def test_directory_changes_survive_a_restart_from_a_snapshot(self, tmp_path):
         chain = Chain()
         directory = successor(chain.genesis.directory, DirectoryChanges())
         chain.commit(directory=directory)
@@ -296,9 +281,7 @@ class TestRestart:
         assert ledger.directory(None) == directory
         ledger.close()
 
-    async def test_votes_proposals_and_locks_of_the_undecided_height_survive_a_restart(
-        self, tmp_path: Path, chain: Chain
-    ) -> None:
+    async def test_votes_proposals_and_locks_of_the_undecided_height_survive_a_restart(self, tmp_path, chain):
         ledger = await filled(tmp_path, chain, upto=1)
         old = vote("a", Round(0, 0), PREVOTE, None, height=1)
         body = proposal("a", Round(0, 0), height=2)
@@ -320,9 +303,7 @@ class TestRestart:
         assert (last.durable_votes.votes, last.durable_votes.proposals) == ((), ())
         last.close()
 
-    async def test_a_second_process_and_another_world_are_refused(
-        self, tmp_path: Path, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_a_second_process_and_another_world_are_refused(self, tmp_path, chain, text_snapshot):
         ledger = await filled(tmp_path, chain, upto=1)
         with pytest.raises(DataDirLocked) as locked:
             Ledger.open(tmp_path, chain.genesis)
@@ -337,8 +318,8 @@ class TestRestart:
             assert reopened.height == 1
 
     async def test_a_replay_with_a_different_result_fails_with_a_remedy(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+        self, tmp_path, chain, monkeypatch, text_snapshot
+    ):
         (await filled(tmp_path, chain, upto=2)).close()
 
         def other_rules(state: Any, batch: Any, header: HeaderInput) -> Any:
@@ -352,9 +333,7 @@ class TestRestart:
         assert caught.value.message.partition(":")[0] == text_snapshot
         assert caught.value.remedy
 
-    async def test_the_ledger_does_not_open_with_a_missing_or_damaged_vote_database(
-        self, tmp_path: Path, chain: Chain
-    ) -> None:
+    async def test_the_ledger_does_not_open_with_a_missing_or_damaged_vote_database(self, tmp_path, chain):
         (await filled(tmp_path, chain, upto=1)).close()
         (tmp_path / "votes.sqlite").rename(tmp_path / "elsewhere")
         with pytest.raises(VotesMissing) as missing:
@@ -365,7 +344,7 @@ class TestRestart:
         with pytest.raises(VotesMissing):
             Ledger.open(tmp_path, chain.genesis)
 
-    async def test_the_highest_voted_height_survives_the_loss_of_the_blocks(self, tmp_path: Path, chain: Chain) -> None:
+    async def test_the_highest_voted_height_survives_the_loss_of_the_blocks(self, tmp_path, chain):
         ledger = await filled(tmp_path, chain, upto=3)
         await ledger.store_signed(encode_vote(vote("a", Round(0, 0), PREVOTE, None, height=4), None))
         await ledger.apply(chain.bundles[3])
@@ -377,9 +356,7 @@ class TestRestart:
 
 
 class TestRetention:
-    async def test_old_snapshots_are_deleted_except_for_chunks_that_newer_ones_share(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_old_snapshots_are_deleted_except_for_chunks_that_newer_ones_share(self, tmp_path, monkeypatch):
         chain = long_chain(18)
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.snapshots = 2
@@ -398,8 +375,8 @@ class TestRetention:
         again.close()
 
     async def test_a_lower_retention_deletes_snapshots_at_startup_unless_the_disk_is_full(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, tmp_path, chain, monkeypatch
+    ):
         (await filled(tmp_path, chain)).close()
         ledger = Ledger.open(tmp_path, chain.genesis)
         fault = fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
@@ -417,9 +394,7 @@ class TestRetention:
         assert again.chain.state_root == chain.state.state_root
         again.close()
 
-    async def test_a_snapshot_interrupted_by_shutdown_is_recorded_at_the_next_start(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_snapshot_interrupted_by_shutdown_is_recorded_at_the_next_start(self, tmp_path, chain, monkeypatch):
         ledger = Ledger.open(tmp_path, chain.genesis)
         monkeypatch.setattr(ledger, "_record_snapshot", lambda _block: asyncio.Event().wait())
         for bundle in chain.bundles[:3]:
@@ -430,9 +405,7 @@ class TestRetention:
         assert again._world.snapshots() == [3]
         again.close()
 
-    async def test_an_interrupted_snapshot_deletion_is_finished_by_the_next_one(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_an_interrupted_snapshot_deletion_is_finished_by_the_next_one(self, tmp_path, monkeypatch):
         chain = long_chain(9)
         ledger = Ledger.open(tmp_path, chain.genesis)
         ledger.retention.snapshots = 1
@@ -462,9 +435,7 @@ class TestRetention:
         assert [blob for blob in old if again._world.has(blob)] == []
         again.close()
 
-    async def test_commits_continue_while_a_snapshot_is_checked_for_completeness(
-        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_commits_continue_while_a_snapshot_is_checked_for_completeness(self, ledger, chain, monkeypatch):
         looking, go_on = threading.Event(), threading.Event()
         lacking = WorldFile.missing
 
@@ -487,9 +458,7 @@ class TestRetention:
         await ledger.wait_until_idle()
         assert ledger._world.snapshots() == [3]
 
-    async def test_an_unreadable_old_snapshot_is_also_deleted(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_an_unreadable_old_snapshot_is_also_deleted(self, tmp_path, ledger, chain):
         ledger.retention.snapshots = 1
         await grow(ledger, chain, 5)
         flip_blob(tmp_path, chain.bundles[2].block.snapshot_ref)
@@ -501,8 +470,8 @@ class TestRetention:
 
 class TestFailingDisk:
     async def test_a_commit_failure_after_cancellation_is_recorded_and_not_left_unhandled(
-        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, ledger, chain, monkeypatch
+    ):
         riddles: list[dict[str, Any]] = []
         asyncio.get_running_loop().set_exception_handler(lambda _loop, context: riddles.append(context))
         fail(monkeypatch, WorldFile, "put_block", StorageFailed("input/output error"))
@@ -516,9 +485,7 @@ class TestFailingDisk:
         gc.collect()
         assert riddles == []
 
-    async def test_a_commit_is_retried_until_the_disk_has_room(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_commit_is_retried_until_the_disk_has_room(self, tmp_path, ledger, chain, monkeypatch):
         fault = fail(monkeypatch, WorldFile, "put_block", StorageFull("no room"))
         task = asyncio.create_task(ledger.apply(chain.bundles[0]))
         await eventually(lambda: ledger.full and fault.hits > 2)
@@ -528,9 +495,7 @@ class TestFailingDisk:
         assert (ledger.height, ledger.full) == (1, False)
         assert heights(tmp_path) == [1]
 
-    async def test_small_writes_leave_the_event_loop_during_a_checkpoint(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_small_writes_leave_the_event_loop_during_a_checkpoint(self, tmp_path, chain, monkeypatch):
         ledger, settled, threads = Ledger.open(tmp_path, chain.genesis), threading.Event(), list[int]()
         monkeypatch.setattr(ledger.persistence, "_max_inline_write_seconds", 3600)
         monkeypatch.setattr(ledger._world, "checkpoint", settled.wait)
@@ -548,9 +513,7 @@ class TestFailingDisk:
         assert [thread == threading.get_ident() for thread in threads] == [True, True, False]
         ledger.close()
 
-    async def test_storing_blobs_is_retried_until_the_disk_has_room(
-        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_storing_blobs_is_retried_until_the_disk_has_room(self, ledger, chain, monkeypatch):
         fault = fail(monkeypatch, WorldFile, "put_groups", StorageFull("no room"))
         task = asyncio.create_task(ledger.store_blobs(iter([b"one", b"two"])))
         await eventually(lambda: ledger.full)
@@ -558,9 +521,7 @@ class TestFailingDisk:
         await task
         assert ledger.missing_or_corrupt([content_id(b"one"), content_id(b"two")]) == []
 
-    async def test_a_write_lock_of_another_process_does_not_block_the_event_loop(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_a_write_lock_of_another_process_does_not_block_the_event_loop(self, tmp_path, ledger, chain):
         await grow(ledger, chain, 1)
         ledger.persistence._max_inline_write_seconds = 1000.0
         with contextlib.closing(sqlite3.connect(tmp_path / "world.sqlite", isolation_level=None)) as other:
@@ -570,9 +531,7 @@ class TestFailingDisk:
             other.execute("COMMIT")
         assert await task
 
-    async def test_the_size_limit_marks_the_ledger_full_but_does_not_block_commits(
-        self, ledger: Ledger, chain: Chain
-    ) -> None:
+    async def test_the_size_limit_marks_the_ledger_full_but_does_not_block_commits(self, ledger, chain):
         await grow(ledger, chain, 1)
         ledger.set_size_limit(1)
         assert ledger.full
@@ -584,9 +543,7 @@ class TestFailingDisk:
             ledger.set_size_limit(factor * ledger._world.used_bytes)
             assert ledger.full == (factor == 1)
 
-    async def test_a_failed_fsync_stops_the_ledger_permanently(
-        self, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_failed_fsync_stops_the_ledger_permanently(self, ledger, chain, monkeypatch):
         await grow(ledger, chain, 1)
         broken = asyncio.create_task(ledger.wait_for_failure())
 
@@ -606,9 +563,7 @@ class TestFailingDisk:
             await ledger.store_signed(encode_vote(vote("a", Round(0, 0), PREVOTE, None, height=2), None))
         assert ledger.height == 1
 
-    async def test_a_database_found_damaged_by_a_read_is_rebuilt_at_the_next_start(
-        self, tmp_path: Path, chain: Chain
-    ) -> None:
+    async def test_a_database_found_damaged_by_a_read_is_rebuilt_at_the_next_start(self, tmp_path, chain):
         ledger = await filled(tmp_path, chain)
         ledger._world.checkpoint()
         with contextlib.closing(sqlite3.connect(tmp_path / "world.sqlite")) as connection:
@@ -631,9 +586,7 @@ class TestFailingDisk:
         "difference",
         ["INSERT INTO shares SELECT MAX(place) + 1, 1 FROM content", "DELETE FROM blocks WHERE height = 2"],
     )
-    async def test_an_inconsistent_copy_of_a_live_database_is_repaired(
-        self, tmp_path: Path, chain: Chain, difference: str
-    ) -> None:
+    async def test_an_inconsistent_copy_of_a_live_database_is_repaired(self, tmp_path, chain, difference):
         ledger = await filled(tmp_path / "data", chain, upto=5)
         copy = shutil.copytree(tmp_path / "data", tmp_path / "copy", ignore=shutil.ignore_patterns("*-shm"))
         ledger.close()
@@ -645,8 +598,8 @@ class TestFailingDisk:
         again.close()
 
     async def test_commits_do_not_wait_for_a_snapshot_that_cannot_be_written(
-        self, tmp_path: Path, ledger: Ledger, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+        self, tmp_path, ledger, chain, monkeypatch
+    ):
         fault = fail(monkeypatch, WorldFile, "put_snapshot", StorageFull("no room"))
         for bundle in chain.bundles:
             await ledger.apply(bundle)

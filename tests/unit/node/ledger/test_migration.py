@@ -1,7 +1,5 @@
 """Format 1 data directories are migrated completely despite interruptions, and damaged databases are salvaged."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -13,7 +11,6 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.messages import PRECOMMIT, PREVOTE, BlockBundle, Genesis
@@ -77,9 +74,7 @@ def contents(world: WorldFile) -> dict[str, object]:
     ("name", "first", "begun_at", "snapshots"),
     [("whole", 1, 1, [9, 21, 24, 27]), ("behind", 17, 18, [21, 24, 27]), ("pruned", 20, 20, [21, 24, 27])],
 )
-async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
-    copied: Callable[[str], Path], name: str, first: int, begun_at: int, snapshots: list[int]
-) -> None:
+async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(copied, name, first, begun_at, snapshots):
     folder = copied(name)
     bundles, genesis = logged(folder), genesis_of(folder)
     receipts = dict(format_v1.rows(folder / "index.sqlite", "SELECT action_id, height FROM receipts"))
@@ -104,7 +99,7 @@ async def test_a_migrated_ledger_keeps_all_data_and_accepts_new_blocks(
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_a_migration_ignores_and_keeps_foreign_files(copied: Callable[[str], Path], name: str) -> None:
+def test_a_migration_ignores_and_keeps_foreign_files(copied, name):
     folder = copied(name)
     height, genesis, own = (
         max(logged(folder)),
@@ -119,7 +114,7 @@ def test_a_migration_ignores_and_keeps_foreign_files(copied: Callable[[str], Pat
     assert (changed_files(foreign), [path for path in own if path.exists()]) == ([], [])
 
 
-def test_votes_revocations_evidence_and_pins_are_migrated(copied: Callable[[str], Path]) -> None:
+def test_votes_revocations_evidence_and_pins_are_migrated(copied):
     with DataDir.open(copied("whole")) as data:
         assert len(data.world.statements(REVOCATION)) == len(data.world.statements(EVIDENCE)) == 1
         signed = votes_above(data.votes, LAST)
@@ -130,9 +125,7 @@ def test_votes_revocations_evidence_and_pins_are_migrated(copied: Callable[[str]
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_read_only_access_gives_the_migrated_contents_and_changes_no_file(
-    copied: Callable[[str], Path], kept: dict[str, Path], name: str
-) -> None:
+def test_read_only_access_gives_the_migrated_contents_and_changes_no_file(copied, kept, name):
     before = files_below(kept[name])
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
         found = contents(world) | {"votes": votes.above(0)}
@@ -141,16 +134,14 @@ def test_read_only_access_gives_the_migrated_contents_and_changes_no_file(
 
 
 @pytest.mark.parametrize("name", ["release", "whole", "pruned"])
-def test_a_missing_index_is_rebuilt_from_the_log(
-    copied: Callable[[str], Path], kept: dict[str, Path], name: str
-) -> None:
+def test_a_missing_index_is_rebuilt_from_the_log(copied, kept, name):
     folder = copied(name)
     (folder / "index.sqlite").unlink()
     with read_world(kept[name]) as world:
         assert migrated_contents(folder).items() >= contents(world).items()
 
 
-def test_a_damaged_index_does_not_change_the_result(copied: Callable[[str], Path]) -> None:
+def test_a_damaged_index_does_not_change_the_result(copied):
     folder = copied("whole")
     index = folder / "index.sqlite"
     with read_world(folder) as world:
@@ -189,9 +180,7 @@ class KillAfterWrites:
 
 
 @pytest.mark.parametrize("name", ["behind", "pruned", pytest.param("whole", marks=pytest.mark.slow)])
-def test_a_migration_resumes_after_a_kill_at_any_write(
-    copied: Callable[[str], Path], kept: dict[str, Path], name: str
-) -> None:
+def test_a_migration_resumes_after_a_kill_at_any_write(copied, kept, name):
     with read_world(kept[name]) as world, read_votes(kept[name]) as votes:
         expected = contents(world) | {"votes": votes.above(0)}
     folder = copied(name)
@@ -218,7 +207,7 @@ def test_a_migration_resumes_after_a_kill_at_any_write(
 
 
 @pytest.mark.quick
-def test_results_lost_in_a_crash_are_recomputed_by_replay(copied: Callable[[str], Path]) -> None:
+def test_results_lost_in_a_crash_are_recomputed_by_replay(copied):
     folder = copied("whole")
     genesis, block = genesis_of(folder), encode(logged(folder)[LAST].block)
     last = next(path for path in format_v1.blob_locations(folder) if path.is_file() and block in path.read_bytes())
@@ -241,9 +230,7 @@ def test_results_lost_in_a_crash_are_recomputed_by_replay(copied: Callable[[str]
         ("pruned", 27, [(28, 28), (20, 26)], 20, 26),
     ],
 )
-def test_blocks_after_the_last_gap_are_used_only_if_they_include_a_snapshot(
-    copied: Callable[[str], Path], name: str, lost: int, spans: list[tuple[int, int]], first: int, last: int
-) -> None:
+def test_blocks_after_the_last_gap_are_used_only_if_they_include_a_snapshot(copied, name, lost, spans, first, last):
     folder = copied(name)
     with read_world(folder) as world:
         block = world.get(world.block_at(lost).block_hash)
@@ -254,9 +241,7 @@ def test_blocks_after_the_last_gap_are_used_only_if_they_include_a_snapshot(
         assert (world.fact(FIRST), world.tip().height) == (first, last)
 
 
-def test_a_missing_or_damaged_vote_log_stops_the_migration(
-    copied: Callable[[str], Path], text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_missing_or_damaged_vote_log_stops_the_migration(copied, text_snapshot):
     folder = copied("whole")
     votes = folder / "votes"
     aside = votes.rename(folder / "aside")
@@ -279,7 +264,7 @@ def test_a_missing_or_damaged_vote_log_stops_the_migration(
         assert len(opened.votes.above(LAST)) == 2
 
 
-def test_the_migration_stops_if_both_logs_are_missing(copied: Callable[[str], Path]) -> None:
+def test_the_migration_stops_if_both_logs_are_missing(copied):
     folder = copied("whole")
     shutil.rmtree(folder / "votes")
     shutil.rmtree(folder / "log")
@@ -303,7 +288,7 @@ def salvaged_contents(path: Path) -> dict[str, object]:
         return contents(world)
 
 
-def test_salvage_loses_only_the_blobs_stored_in_a_damaged_page(world_file: Path) -> None:
+def test_salvage_loses_only_the_blobs_stored_in_a_damaged_page(world_file):
     """The block rows, the receipt rows and the blob locations can be derived from the blobs."""
     with WorldFile.open_read_only(world_file) as world:
         before = contents(world)
@@ -320,12 +305,12 @@ def test_salvage_loses_only_the_blobs_stored_in_a_damaged_page(world_file: Path)
     assert sum(cost > 12_000 for cost in costs) == 1  # the root page of the content table
 
 
-def test_nothing_is_salvaged_without_the_first_page(world_file: Path) -> None:
+def test_nothing_is_salvaged_without_the_first_page(world_file):
     world_file.write_bytes(b"\xa5" * 4096 + world_file.read_bytes()[4096:])
     assert not salvaged_contents(world_file)["blobs"]
 
 
-def test_a_rebuild_that_runs_out_of_disk_space_loses_no_data(world_file: Path) -> None:
+def test_a_rebuild_that_runs_out_of_disk_space_loses_no_data(world_file):
     with WorldFile(world_file) as world:
         world.insert("receipts", ((random.randbytes(32), 1, 1) for _ in range(20_000)))
         before = contents(world)

@@ -1,11 +1,6 @@
 """A data directory is a source of blocks, even if its node is running or started from a snapshot."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_core.errors import AgentWorldError, HashMismatch, NotFound
@@ -21,9 +16,7 @@ pytestmark = pytest.mark.quick
 FIRST, LAST = 6, 13
 
 
-async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged_ones(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged_ones(tmp_path, text_snapshot):
     chain, data = long_chain(LAST), tmp_path / "nodes" / "a" / "data"
     ledger = Ledger.open(data, chain.genesis)
     source = DataDirSource(tmp_path)
@@ -67,7 +60,7 @@ async def test_a_data_directory_serves_its_blocks_and_reports_missing_or_damaged
 
 
 @pytest.mark.slow
-def test_a_directory_of_neither_a_world_nor_a_node_is_refused(tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_directory_of_neither_a_world_nor_a_node_is_refused(tmp_path, text_snapshot):
     with pytest.raises(AgentWorldError) as caught:
         DataDirSource(tmp_path)
     assert caught.value.field == "source"

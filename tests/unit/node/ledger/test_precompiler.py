@@ -1,11 +1,8 @@
 """A gateway compiles rules when they are published, and treats its clients correctly while it loads them."""
 
-from __future__ import annotations
-
 import dataclasses
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 import wasmtime
@@ -38,7 +35,7 @@ async def start_with_governor(world: MemoryWorld) -> Agent:
     return governor
 
 
-async def test_a_gateway_compiles_published_code_and_survives_invalid_code(alone: MemoryWorld) -> None:
+async def test_a_gateway_compiles_published_code_and_survives_invalid_code(alone):
     governor = await start_with_governor(alone)
     for code in (b"invalid", CODE):
         await alone.commit("g0", [governor.act("artifact.put", piece) for piece in split_artifact(code)])
@@ -48,9 +45,7 @@ async def test_a_gateway_compiles_published_code_and_survives_invalid_code(alone
 
 
 @pytest.mark.parametrize("fails", [False, True])
-async def test_an_upgrade_waits_for_the_compilation_while_actions_are_committed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fails: bool
-) -> None:
+async def test_an_upgrade_waits_for_the_compilation_while_actions_are_committed(tmp_path, monkeypatch, fails):
     loads, may_finish = [], threading.Event()
 
     def load_slowly(*_arguments: object, instrumented: bool) -> None:
@@ -88,7 +83,7 @@ async def test_an_upgrade_waits_for_the_compilation_while_actions_are_committed(
         await eventually(lambda: read_rules(node.ledger.chain.tree) == 6)
 
 
-async def test_a_refused_upload_is_not_compiled(alone: MemoryWorld) -> None:
+async def test_a_refused_upload_is_not_compiled(alone):
     governor = await start_with_governor(alone)
     ledger = alone.nodes["g0"].node.ledger
     precompiler = Precompiler(ledger)  # it does not run, so it keeps the uploads
@@ -100,7 +95,7 @@ async def test_a_refused_upload_is_not_compiled(alone: MemoryWorld) -> None:
     assert list(precompiler._waiting) == [accepted]
 
 
-async def test_an_unknown_action_is_retryable_only_while_a_proposal_may_have_been_applied(alone: MemoryWorld) -> None:
+async def test_an_unknown_action_is_retryable_only_while_a_proposal_may_have_been_applied(alone):
     governor = await start_with_governor(alone)
     (agent,), actions = registrations(1)
     await alone.commit("g0", actions)
@@ -120,7 +115,7 @@ async def test_an_unknown_action_is_retryable_only_while_a_proposal_may_have_bee
         assert refused.retry_after_ms
 
 
-def test_a_block_waits_for_the_compilation_that_is_in_progress(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_block_waits_for_the_compilation_that_is_in_progress(tmp_path, monkeypatch):
     monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")  # selects the empty cache in the data directory
     sandbox, code = LazySandbox(tmp_path), bytes(wasmtime.wat2wasm(WAT))
     compile_module, has_started, was_compiling = Engine.compile, threading.Event(), []

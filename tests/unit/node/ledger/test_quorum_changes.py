@@ -1,9 +1,6 @@
 """After a restart, a ledger checks each certificate against the quorum of the members at that height."""
 
-from __future__ import annotations
-
 import dataclasses
-from pathlib import Path
 
 import pytest
 
@@ -25,7 +22,7 @@ def voted(bundle: BlockBundle, voters: str) -> BlockBundle:
     return dataclasses.replace(bundle, certificate=make_certificate(bundle.block, voters=voters))
 
 
-async def test_committed_blocks_stay_valid_and_the_quorum_follows_membership_changes(tmp_path: Path) -> None:
+async def test_committed_blocks_stay_valid_and_the_quorum_follows_membership_changes(tmp_path):
     """The quorum is two of three, then three of four after a fourth member joins, and two of three after it leaves."""
     first = first_directory({"a": 1, "b": 1, "c": 1}, fault_model=CRASH)
     second = successor(first, DirectoryChanges(members=with_member(first, member("d"))))

@@ -1,13 +1,10 @@
 """The receipt index points to an action's success, in whichever order the blocks are stored."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_node.ledger.blocks import put_bundle
 from agentworld_node.maintenance.inventory import Inventory
 from tests.unit.core.world.agents import action, register
-from tests.unit.node.rig import Rig
 
 pytestmark = pytest.mark.quick
 
@@ -15,7 +12,7 @@ pytestmark = pytest.mark.quick
 EARLY = action("eve", "agent.move", {"to": [1, 1]}, 1)
 
 
-async def test_a_success_is_hidden_by_neither_an_earlier_nor_a_later_refusal(it: Rig) -> None:
+async def test_a_success_is_hidden_by_neither_an_earlier_nor_a_later_refusal(it):
     await it.commit(EARLY)  # refused, because its actor is not registered
     await it.commit(register("eve"), EARLY)
     assert Inventory(it.ledger._world).problems == []

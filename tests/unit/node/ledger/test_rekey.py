@@ -1,11 +1,6 @@
 """A ledger accepts a rekey (new validators named by governance alone) only if the old ones have lost their keys."""
 
-from __future__ import annotations
-
-from pathlib import Path
-
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import StateMismatch
 from agentworld_node.ledger.ledger import Ledger
@@ -13,9 +8,7 @@ from agentworld_node.ledger.records import create_log_start
 from tests.unit.core.ledger.test_rekey import NEW, rekeyed_chain
 
 
-async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(tmp_path, text_snapshot):
     chain = rekeyed_chain()
     bundle = chain.propose(directory=chain.state.directories[-1].directory, proposer="e", voters=NEW)
     ledger = Ledger.open(tmp_path, chain.genesis)
@@ -29,7 +22,7 @@ async def test_a_validator_with_a_valid_key_refuses_a_rekey_that_replaces_it(
     ledger.close()
 
 
-async def test_a_rekey_activates_at_its_height_even_after_a_restart(tmp_path: Path) -> None:
+async def test_a_rekey_activates_at_its_height_even_after_a_restart(tmp_path):
     chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     for begun in (False, True):
@@ -42,7 +35,7 @@ async def test_a_rekey_activates_at_its_height_even_after_a_restart(tmp_path: Pa
         ledger.close()
 
 
-def test_the_log_start_lists_a_rekey_only_after_its_block_is_committed() -> None:
+def test_the_log_start_lists_a_rekey_only_after_its_block_is_committed():
     chain = rekeyed_chain()
     directory = chain.state.directories[-1].directory
     assert not create_log_start(chain.state).directories  # it is stored with the block

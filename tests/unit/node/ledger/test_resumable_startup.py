@@ -1,7 +1,5 @@
 """Work at startup that grows with the history resumes after a kill, instead of starting from zero."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import itertools
@@ -16,7 +14,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.ledger import copy_job, migration, recovery
 from agentworld_node.ledger.data_dir import DataDir, read_world
@@ -87,7 +84,7 @@ def contents_of(folder: Path) -> dict[str, object]:
 
 
 @pytest.mark.parametrize("table", ["kinds", "receipts"])
-def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_path: Path, table: str) -> None:
+def test_a_rebuild_finishes_although_every_start_is_killed(intact, tmp_path, table):
     folder = damaged_copy(intact, tmp_path / "data", table)
     assert any(not open_until_killed(folder, writes=12) for _ in range(40))
     assert contents_of(folder) == contents_of(intact)
@@ -95,7 +92,7 @@ def test_a_rebuild_finishes_although_every_start_is_killed(intact: Path, tmp_pat
 
 
 @pytest.mark.parametrize("stride", [5, pytest.param(1, marks=pytest.mark.long)])
-def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp_path: Path, stride: int) -> None:
+def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact, tmp_path, stride):
     expected = contents_of(intact)
     for writes in itertools.count(0, stride):
         folder = damaged_copy(intact, tmp_path / str(writes), "receipts")
@@ -106,7 +103,7 @@ def test_a_rebuild_gives_the_same_result_wherever_it_is_killed(intact: Path, tmp
     assert writes > 20
 
 
-def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, tmp_path: Path) -> None:
+def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact, tmp_path):
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
     shutil.copy2(intact / WORLD_DB, folder)
@@ -116,7 +113,7 @@ def test_a_backup_that_replaces_the_damaged_file_ends_the_rebuild(intact: Path, 
 
 
 @pytest.mark.quick
-def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_path: Path) -> None:
+def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact, tmp_path):
     folder = damaged_copy(intact, tmp_path / "data", "kinds")
     assert open_until_killed(folder, writes=12)
     flip_page(folder / f"{WORLD_DB}.new", page=1)
@@ -124,7 +121,7 @@ def test_a_rebuild_starts_again_if_its_own_file_is_damaged(intact: Path, tmp_pat
     assert contents_of(folder) == contents_of(intact)
 
 
-def test_a_linked_file_is_rebuilt_on_its_own_disk(intact: Path, tmp_path: Path) -> None:
+def test_a_linked_file_is_rebuilt_on_its_own_disk(intact, tmp_path):
     folder, target = damaged_copy(intact, tmp_path / "data", "kinds"), tmp_path / "large" / WORLD_DB
     target.parent.mkdir()
     (folder / WORLD_DB).rename(target)
@@ -134,9 +131,7 @@ def test_a_linked_file_is_rebuilt_on_its_own_disk(intact: Path, tmp_path: Path) 
     assert contents_of(folder) == contents_of(intact)
 
 
-def test_an_integrity_check_does_not_repeat_finished_steps(
-    intact: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_integrity_check_does_not_repeat_finished_steps(intact, tmp_path, monkeypatch):
     folder = shutil.copytree(intact, tmp_path / "data")
     change(folder, "UPDATE facts SET value = 'another place' WHERE name = 'in_use'")
     full_scans = []
@@ -157,7 +152,7 @@ def test_an_integrity_check_does_not_repeat_finished_steps(
     assert [path.name for path in folder.glob(f"{WORLD_DB}*")] == [WORLD_DB]
 
 
-def test_a_resumed_migration_does_not_reread_copied_data(tmp_path: Path, reads: Counter[str]) -> None:
+def test_a_resumed_migration_does_not_reread_copied_data(tmp_path, reads):
     folder = unpack(tmp_path)["whole"]
     expected = contents_of(folder)
     votes = sum(1 for _ in format_v1.log_records(folder, format_v1.VOTES))
@@ -177,7 +172,7 @@ def test_a_resumed_migration_does_not_reread_copied_data(tmp_path: Path, reads: 
     assert contents_of(folder) == expected
 
 
-def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_path: Path) -> None:
+def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_path):
     backup = unpack(tmp_path)["whole"]
     folder = shutil.copytree(backup, tmp_path / "data")
     DataDir.open(folder).close()
@@ -187,9 +182,7 @@ def test_a_migration_starts_again_when_a_backup_has_replaced_the_old_files(tmp_p
     assert contents_of(folder) == contents_of(backup)
 
 
-def test_a_replay_resumes_at_the_last_snapshot_that_it_has_passed(
-    intact: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_replay_resumes_at_the_last_snapshot_that_it_has_passed(intact, tmp_path, monkeypatch):
     folder, genesis = shutil.copytree(intact, tmp_path / "data"), long_chain(2).genesis
     change(folder, "DELETE FROM snapshots")
     execute, heights = recovery.execute, []
@@ -216,7 +209,7 @@ def legacy(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("name", ["blobs", "votes", "blobs/packs"])
-def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str) -> None:
+def test_a_linked_directory_is_migrated(legacy, tmp_path, name):
     expected, target = contents_of(legacy), tmp_path / "large"
     (legacy / name).rename(target)
     (legacy / name).symlink_to(target)
@@ -226,7 +219,7 @@ def test_a_linked_directory_is_migrated(legacy: Path, tmp_path: Path, name: str)
     assert [path.name for path in target.iterdir()] == ["holiday.jpg"]
 
 
-def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything(legacy: Path, tmp_path: Path) -> None:
+def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything(legacy, tmp_path):
     shutil.rmtree(legacy / "blobs")
     (legacy / "blobs").symlink_to(tmp_path / "not-mounted")
     segments = format_v1.segments(legacy, format_v1.LOG)
@@ -236,9 +229,7 @@ def test_a_link_to_a_missing_disk_stops_the_migration_before_it_deletes_anything
 
 
 @pytest.mark.parametrize(("call", "name"), [("rmdir", "blobs"), ("unlink", ".pack"), ("unlink", "index.sqlite")])
-def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
-    legacy: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture, call: str, name: str
-) -> None:
+def test_old_files_that_cannot_be_deleted_cause_only_a_warning(legacy, monkeypatch, caplog, call, name):
     expected, delete = contents_of(legacy), getattr(os, call)
 
     def refuse(path: Path, **options: object) -> None:
@@ -252,9 +243,7 @@ def test_old_files_that_cannot_be_deleted_cause_only_a_warning(
     assert ("blobs, which is a mount point" if call == "rmdir" else f"{name}: Device or resource busy") in caplog.text
 
 
-def test_files_of_the_user_are_kept_and_their_directory_is_reported_once(
-    legacy: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_files_of_the_user_are_kept_and_their_directory_is_reported_once(legacy, caplog):
     (legacy / "blobs" / "lost+found").mkdir()  # as on a mounted disk
     own = [legacy / name for name in ("index.sqlite.bak", "log/node.log", "votes/README", "blobs/README")]
     for path in own:
@@ -267,9 +256,7 @@ def test_files_of_the_user_are_kept_and_their_directory_is_reported_once(
     assert [record.levelname for record in reports] == ["WARNING"]
 
 
-def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
-    legacy: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+def test_the_migration_notice_warns_when_blobs_move_to_another_disk(legacy, monkeypatch, text_snapshot):
     blobs = str(legacy.resolve() / "blobs")
     assert blobs not in format_v1.migration_notice(legacy)
     assert format_v1.migration_notice(legacy) == text_snapshot
@@ -283,7 +270,7 @@ def test_the_migration_notice_warns_when_blobs_move_to_another_disk(
     assert blobs in format_v1.migration_notice(legacy)
 
 
-def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
+def test_up_announces_a_migration_before_it_begins(legacy):
     world = legacy.parent / "world"
     command = [sys.executable, "-m", "agentworld_node", "up", "--data", str(world), "--port", "0", "--dry-run"]
     done = subprocess.run([*command, "--output", "json"], capture_output=True, text=True, timeout=120, check=True)
@@ -291,7 +278,7 @@ def test_up_announces_a_migration_before_it_begins(legacy: Path) -> None:
     assert [notice.split()[0] for notice in notices] == [str(data) for data in sorted(world.glob("nodes/*/data"))] != []
 
 
-def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path: Path) -> None:
+def test_a_linked_sqlite_file_is_read_with_its_write_ahead_log(tmp_path):
     """SQLite keeps the log beside the target of a link. After a crash, the newest rows are only there."""
     link, target = tmp_path / format_v1.PINS, tmp_path / "other-disk" / format_v1.PINS
     target.parent.mkdir()

@@ -1,7 +1,5 @@
 """A node that does not store the history deletes the blocks before its oldest snapshot, which bounds its disk use."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Callable
 from contextlib import closing
@@ -58,7 +56,7 @@ async def grow(ledger: Ledger, chain: Chain, upto: int = LAST) -> None:
 
 
 @pytest.mark.slow
-async def test_old_blocks_are_deleted_and_the_rest_stays_intact(tmp_path: Path, chain: Chain) -> None:
+async def test_old_blocks_are_deleted_and_the_rest_stays_intact(tmp_path, chain):
     ledger = opened(tmp_path, chain)
     said = statement("ab" * 16, "gov")
     await ledger.store_revocation(said)
@@ -86,7 +84,7 @@ async def test_old_blocks_are_deleted_and_the_rest_stays_intact(tmp_path: Path, 
     again.close()
 
 
-async def test_blocks_are_kept_until_another_node_proves_that_it_stores_them(tmp_path: Path, chain: Chain) -> None:
+async def test_blocks_are_kept_until_another_node_proves_that_it_stores_them(tmp_path, chain):
     ledger = opened(tmp_path, chain)
     asked = []
 
@@ -102,7 +100,7 @@ async def test_blocks_are_kept_until_another_node_proves_that_it_stores_them(tmp
 
 
 @pytest.mark.slow
-async def test_snapshots_continue_while_peers_are_asked_about_old_blocks(tmp_path: Path, chain: Chain) -> None:
+async def test_snapshots_continue_while_peers_are_asked_about_old_blocks(tmp_path, chain):
     ledger = opened(tmp_path, chain)
     asked = asyncio.Event()
 
@@ -122,7 +120,7 @@ async def test_snapshots_continue_while_peers_are_asked_about_old_blocks(tmp_pat
 
 
 @pytest.mark.slow
-async def test_a_pinned_block_is_not_deleted(tmp_path: Path, chain: Chain) -> None:
+async def test_a_pinned_block_is_not_deleted(tmp_path, chain):
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain, 10)
     pinned = await asyncio.to_thread(add_pin, tmp_path, str(ledger.first_height + 1))
@@ -142,9 +140,7 @@ async def add_history(ledger: Ledger, chain: Chain, part: list[BlockBundle]) -> 
 
 
 @pytest.mark.slow
-async def test_a_backfill_concurrent_with_pruning_leaves_no_gap(
-    tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_backfill_concurrent_with_pruning_leaves_no_gap(tmp_path, chain, monkeypatch):
     ledger = opened(tmp_path, chain)
     await grow(ledger, chain, 30)
     first, write = ledger.first_height, ledger.persistence.write
@@ -172,9 +168,7 @@ async def test_a_backfill_concurrent_with_pruning_leaves_no_gap(
 
 
 @pytest.mark.slow
-async def test_a_node_that_stops_keeping_the_history_deletes_it_and_can_backfill_it(
-    tmp_path: Path, chain: Chain
-) -> None:
+async def test_a_node_that_stops_keeping_the_history_deletes_it_and_can_backfill_it(tmp_path, chain):
     with closing(opened(tmp_path, chain, keeps_history=True)) as ledger:
         await grow(ledger, chain, 30)
         assert ledger.first_height == 1

@@ -1,7 +1,5 @@
 """A search through the index of rows equals a scan of all blocks, and reads only the blocks of its answer."""
 
-from __future__ import annotations
-
 import itertools
 import random
 import sqlite3
@@ -43,7 +41,7 @@ ROWS = (
 FILTERS = [EventFilter(agent=agent, row=row) for row in (*ROWS, None) for agent in (None, "author", "nobody")]
 
 
-def test_every_row_that_a_filter_takes_has_one_of_its_keys() -> None:
+def test_every_row_that_a_filter_takes_has_one_of_its_keys():
     words, taken = ("row", "m", "m.t", "t", "t.k", ""), 0
     names = ["/".join(parts) for length in (2, 3, 4) for parts in itertools.product(words, repeat=length)]
     paths = [name for name in names if name[0] != "/" and name.count("/") < 3]
@@ -109,7 +107,7 @@ async def check_answers(running: RunningNode, blocks: list, *, is_running: bool 
         assert not is_running or search_blocks(running.node.ledger, wanted) == expected, wanted
 
 
-async def test_an_old_directory_gets_its_index_in_the_background(alone, running, monkeypatch) -> None:
+async def test_an_old_directory_gets_its_index_in_the_background(alone, running, monkeypatch):
     monkeypatch.setattr(event_indexer, "STEP_BLOCKS", 4)
     folder, height, row = running.node.config.data_folder, running.height, EventFilter(row="points/2")
     blocks = [running.node.ledger.block_events(number) for number in range(1, height + 1)]
@@ -139,7 +137,7 @@ async def test_an_old_directory_gets_its_index_in_the_background(alone, running,
     assert [bundle.block.height for bundle in found.bundles] == answer
 
 
-async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_one(running) -> None:
+async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_one(running):
     folder, height = running.node.config.data_folder, running.height
     await running.stop()
     replacement = "UPDATE blocks SET hash = (SELECT hash FROM blocks WHERE height = 6)"
@@ -158,7 +156,7 @@ async def test_the_index_neither_hides_a_missing_block_nor_outlives_a_deleted_on
             assert database.execute(f"SELECT height FROM {table}").fetchall() == [(1,), (2,), (3,)]
 
 
-async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(running) -> None:
+async def test_check_finds_and_repair_corrects_an_entry_that_hides_events(running):
     folder, height = running.node.config.data_folder, running.height
     blocks = [running.node.ledger.block_events(number) for number in range(1, height + 1)]
     changed = next(block["height"] for block in blocks if EventFilter(row="points/2").block(block))

@@ -1,12 +1,8 @@
 """``check`` reports all damaged or missing data in a data directory, and changes nothing."""
 
-from __future__ import annotations
-
 import shutil
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import NewerFormat
 from agentworld_node.ledger.data_dir import DataDir
@@ -15,14 +11,11 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.storage.errors import DataDirLocked, VotesMissing
 from agentworld_node.storage.votes_file import VOTE, SignedMessage, VotesFile
 from agentworld_node.storage.world_file import WorldFile
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.data_dirs import change, files_below, needed_blobs, sign_for
 from tests.unit.node.storage.damage import flip_blob, flip_page, lose_blob
 
 
-def test_a_copy_of_a_running_node_is_intact_and_check_changes_no_file(
-    folder: Path, tmp_path: Path, chain: Chain
-) -> None:
+def test_a_copy_of_a_running_node_is_intact_and_check_changes_no_file(folder, tmp_path, chain):
     ledger = Ledger.open(folder, chain.genesis)
     with pytest.raises(DataDirLocked):
         check(folder)
@@ -37,7 +30,7 @@ def test_a_copy_of_a_running_node_is_intact_and_check_changes_no_file(
         assert files_below(place) == before
 
 
-def test_missing_blobs_of_every_kind_are_reported(folder: Path, chain: Chain) -> None:
+def test_missing_blobs_of_every_kind_are_reported(folder, chain):
     lost = {(needed_blobs(chain, 5)["block"], "block", 5), (needed_blobs(chain, 2)["directory"], "directory", 4)}
     lost |= {
         (name, kind, 6) for kind, name in needed_blobs(chain, 6).items() if kind not in ("block", "manifest", "chunk")
@@ -50,7 +43,7 @@ def test_missing_blobs_of_every_kind_are_reported(folder: Path, chain: Chain) ->
     assert (report.missing, report.damaged, report.is_intact) == (len(lost), 0, False)
 
 
-def test_a_damaged_blob_fails_the_check_only_if_it_is_referenced(folder: Path, chain: Chain) -> None:
+def test_a_damaged_blob_fails_the_check_only_if_it_is_referenced(folder, chain):
     with WorldFile(folder / "world.sqlite") as world:
         (loose,) = world.put([b"nobody's"])
     flip_blob(folder, loose)
@@ -75,18 +68,18 @@ def test_a_damaged_blob_fails_the_check_only_if_it_is_referenced(folder: Path, c
         "INSERT INTO snapshots VALUES (99, 1)",
     ],
 )
-def test_index_rows_that_contradict_the_blocks_are_reported(folder: Path, statement: str) -> None:
+def test_index_rows_that_contradict_the_blocks_are_reported(folder, statement):
     change(folder, statement)
     report = check(folder)
     assert (report.is_intact, report.index_problem_count, len(report.index_problems)) == (False, 1, 1)
 
 
-def test_a_damaged_page_is_reported(folder: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_damaged_page_is_reported(folder, text_snapshot):
     flip_page(folder / "world.sqlite")
     assert check(folder).log_problem.split(": ")[:2] == text_snapshot  # the rest comes from SQLite
 
 
-def test_blocks_missing_below_the_highest_vote_are_reported(folder: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_blocks_missing_below_the_highest_vote_are_reported(folder, text_snapshot):
     sign_for(folder, 14)
     assert check(folder).is_intact, "it has committed 13"
     sign_for(folder, 16)
@@ -96,7 +89,7 @@ def test_blocks_missing_below_the_highest_vote_are_reported(folder: Path, text_s
 
 
 @pytest.mark.parametrize("how", ["gone", "empty", "damaged"])
-def test_a_lost_vote_database_is_reported(folder: Path, how: str, text_snapshot: SnapshotAssertion) -> None:
+def test_a_lost_vote_database_is_reported(folder, how, text_snapshot):
     votes = folder / "votes.sqlite"
     if how == "damaged":
         flip_page(votes)
@@ -107,9 +100,7 @@ def test_a_lost_vote_database_is_reported(folder: Path, how: str, text_snapshot:
     assert report.votes_problem.partition(":")[0] == text_snapshot
 
 
-def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(
-    folder: Path, tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(folder, tmp_path, text_snapshot):
     with VotesFile(folder / "votes.sqlite") as votes:
         for number in range(5):
             votes.put(SignedMessage(14, VOTE, b"signed %d" % number))
@@ -122,7 +113,7 @@ def test_a_damaged_write_ahead_log_of_the_vote_database_is_reported(
         DataDir.open(copy)
 
 
-def test_a_newer_format_is_not_reported_as_damage(folder: Path) -> None:
+def test_a_newer_format_is_not_reported_as_damage(folder):
     with WorldFile(folder / "world.sqlite") as world, world.raw_connection() as tables:
         tables.execute("PRAGMA user_version=3")
     with pytest.raises(NewerFormat):

@@ -1,12 +1,9 @@
 """``store copy`` takes a consistent copy of a data directory while its node is running."""
 
-from __future__ import annotations
-
 import asyncio
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField
 from agentworld_node.alerts.queue import AlertQueue
@@ -16,13 +13,10 @@ from agentworld_node.maintenance.check import check
 from agentworld_node.maintenance.copy import copy_data_dir
 from agentworld_node.storage.sqlite_file import SqliteFile
 from agentworld_node.storage.world_file import WorldFile
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.data_dirs import fill, sign_for
 
 
-async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(
-    tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(tmp_path, chain, monkeypatch):
     data, target, copy_to = tmp_path / "data", tmp_path / "copies" / "first", SqliteFile.copy_to
     await fill(data, chain, upto=6)
     (data / "audit.jsonl").write_text("{}\n")
@@ -55,7 +49,7 @@ async def test_the_copy_is_consistent_even_if_the_node_commits_meanwhile(
     assert check(target).height == 13
 
 
-def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path, text_snapshot: SnapshotAssertion) -> None:
+def test_a_nonempty_target_is_refused(folder, tmp_path, text_snapshot):
     (tmp_path / "full").mkdir()
     (tmp_path / "full" / "file").touch()
     with pytest.raises(InvalidField) as caught:
@@ -64,7 +58,7 @@ def test_a_nonempty_target_is_refused(folder: Path, tmp_path: Path, text_snapsho
     assert str(caught.value) == text_snapshot
 
 
-async def test_a_reader_keeps_its_view_when_the_node_starts_and_commits(tmp_path: Path, chain: Chain) -> None:
+async def test_a_reader_keeps_its_view_when_the_node_starts_and_commits(tmp_path, chain):
     data, copy = tmp_path / "data", tmp_path / "copy.sqlite"
     await fill(data, chain, upto=3)
     with read_world(data) as world:

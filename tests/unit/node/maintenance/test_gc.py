@@ -1,12 +1,9 @@
 """``gc`` deletes only unreferenced blobs, and pins protect blobs from deletion."""
 
-from __future__ import annotations
-
 import random
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.errors import InvalidField, NotFound, StateMismatch
 from agentworld_node.ledger.ledger import Ledger
@@ -16,7 +13,6 @@ from agentworld_node.maintenance.inventory import Amount
 from agentworld_node.maintenance.pins import add_pin, list_pins, remove_pin
 from agentworld_node.storage.errors import BlobCorrupt, BlobNotFound, StorageFull
 from agentworld_node.storage.world_file import WorldFile
-from tests.unit.core.ledger.chains import Chain
 from tests.unit.node.maintenance.data_dirs import contents, files_below, fill, needed_blobs, snapshot_of
 from tests.unit.node.storage.damage import flip_blob, lose_blob
 
@@ -28,7 +24,7 @@ def litter(folder: Path, count: int = 20, size: int = 1_000) -> list[str]:
         return world.put(rng.randbytes(size) for _ in range(count))
 
 
-def test_unreferenced_blobs_are_deleted_and_the_file_shrinks(folder: Path, chain: Chain) -> None:
+def test_unreferenced_blobs_are_deleted_and_the_file_shrinks(folder, chain):
     before, size = contents(folder), (folder / "world.sqlite").stat().st_size
     litter(folder, 300)
     assert collect(folder).removed == Amount(300, 300_000)
@@ -39,7 +35,7 @@ def test_unreferenced_blobs_are_deleted_and_the_file_shrinks(folder: Path, chain
     ledger.close()
 
 
-def test_a_size_limit_deletes_only_as_many_of_the_oldest_blobs_as_necessary(folder: Path) -> None:
+def test_a_size_limit_deletes_only_as_many_of_the_oldest_blobs_as_necessary(folder):
     needed = contents(folder)
     loose = litter(folder)
     before = files_below(folder)
@@ -53,7 +49,7 @@ def test_a_size_limit_deletes_only_as_many_of_the_oldest_blobs_as_necessary(fold
     assert contents(folder) == needed
 
 
-def test_gc_deletes_in_smaller_batches_on_an_almost_full_disk(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gc_deletes_in_smaller_batches_on_an_almost_full_disk(folder, monkeypatch):
     before, delete = contents(folder), WorldFile.delete
     litter(folder, 200)
 
@@ -68,9 +64,7 @@ def test_gc_deletes_in_smaller_batches_on_an_almost_full_disk(folder: Path, monk
     assert contents(folder) == before
 
 
-def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(
-    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(folder, chain, text_snapshot):
     litter(folder)
     flip_blob(folder, needed_blobs(chain, 12)["manifest"])
     before = contents(folder)
@@ -81,9 +75,7 @@ def test_nothing_is_deleted_if_a_snapshot_manifest_is_unreadable(
     assert contents(folder) == before
 
 
-async def test_a_pinned_block_keeps_its_parts_and_its_snapshot_while_the_node_runs(
-    tmp_path: Path, chain: Chain
-) -> None:
+async def test_a_pinned_block_keeps_its_parts_and_its_snapshot_while_the_node_runs(tmp_path, chain):
     await fill(tmp_path, chain, upto=4)
     ledger = Ledger.open(tmp_path, chain.genesis)
     ledger.retention.snapshots = 1
@@ -106,7 +98,7 @@ async def test_a_pinned_block_keeps_its_parts_and_its_snapshot_while_the_node_ru
     assert collect(tmp_path).removed.blobs == len(set(snapshot_of(chain, 3)) - set(snapshot_of(chain, 12)))
 
 
-def test_a_snapshot_and_any_blob_can_be_pinned(folder: Path, chain: Chain) -> None:
+def test_a_snapshot_and_any_blob_can_be_pinned(folder, chain):
     (loose,) = litter(folder, 1)
     assert [add_pin(folder, name).pin[1:3] for name in (loose, snapshot_of(chain, 9)[0])] == [
         ("blob", 0),
@@ -117,7 +109,7 @@ def test_a_snapshot_and_any_blob_can_be_pinned(folder: Path, chain: Chain) -> No
     assert collect(folder).removed.blobs == 1
 
 
-def test_missing_damaged_and_invalid_targets_cannot_be_pinned(folder: Path, chain: Chain) -> None:
+def test_missing_damaged_and_invalid_targets_cannot_be_pinned(folder, chain):
     lose_blob(folder, needed_blobs(chain, 4)["receipts"])
     flip_blob(folder, needed_blobs(chain, 5)["receipts"])
     for target, error in (

@@ -1,12 +1,9 @@
 """``repair`` restores lost data by fetching it from replicas or by executing blocks again."""
 
-from __future__ import annotations
-
 from pathlib import Path
 
 import pytest
 from aiohttp import web
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld.sources import open_source
 from agentworld_core.errors import InvalidField
@@ -44,16 +41,14 @@ async def repair_from(replica: Path, folder: Path, **options: bool) -> RepairRep
         return await repair(folder, sources={"replica": source}, **options)
 
 
-async def test_an_intact_directory_is_not_changed(folder: Path) -> None:
+async def test_an_intact_directory_is_not_changed(folder):
     before = files_below(folder)
     report = await repair(folder)
     assert (report.mended, report.notes, report.before.is_intact) == ({}, (), True)
     assert files_below(folder) == before
 
 
-async def test_execution_results_are_recomputed_by_replay(
-    folder: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_execution_results_are_recomputed_by_replay(folder, chain, monkeypatch):
     before, executed, replay = contents(folder), [], Recovery.replay
 
     def counted(recovery, state):
@@ -70,9 +65,7 @@ async def test_execution_results_are_recomputed_by_replay(
     assert_as_before(report, folder, before, chain)
 
 
-async def test_blobs_that_cannot_be_recomputed_are_fetched_from_a_replica(
-    folder: Path, chain: Chain, tmp_path: Path, made_folder: Path
-) -> None:
+async def test_blobs_that_cannot_be_recomputed_are_fetched_from_a_replica(folder, chain, tmp_path, made_folder):
     before, theirs = contents(folder), files_below(made_folder)
     for name in (*needed_blobs(chain, 2).values(), genesis_hash(chain.genesis)):
         lose_blob(folder, name)
@@ -84,7 +77,7 @@ async def test_blobs_that_cannot_be_recomputed_are_fetched_from_a_replica(
     assert files_below(made_folder) == theirs
 
 
-async def test_an_unrecoverable_block_does_not_discard_later_blocks(folder: Path, chain: Chain) -> None:
+async def test_an_unrecoverable_block_does_not_discard_later_blocks(folder, chain):
     sign_for(folder, 14)
     for height, kind in ((4, "journal"), (5, "batch"), (7, "journal"), (11, "journal")):
         lose_blob(folder, needed_blobs(chain, height)[kind])
@@ -102,7 +95,7 @@ async def test_an_unrecoverable_block_does_not_discard_later_blocks(folder: Path
         "DELETE FROM directories",
     ],
 )
-async def test_wrong_index_rows_are_rewritten(folder: Path, chain: Chain, statement: str) -> None:
+async def test_wrong_index_rows_are_rewritten(folder, chain, statement):
     before = contents(folder)
     change(folder, statement)
     report = await repair(folder)
@@ -111,9 +104,7 @@ async def test_wrong_index_rows_are_rewritten(folder: Path, chain: Chain, statem
 
 
 @pytest.mark.parametrize("killed_in", [None, "salvage", "set_aside"])
-async def test_a_damaged_page_is_repaired_from_a_replica(
-    folder: Path, chain: Chain, made_folder: Path, killed_in: str | None, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_damaged_page_is_repaired_from_a_replica(folder, chain, made_folder, killed_in, monkeypatch):
     before = contents(folder)
     flip_page(folder / "world.sqlite")
     if killed_in is not None:
@@ -134,9 +125,7 @@ async def test_a_damaged_page_is_repaired_from_a_replica(
 
 
 @pytest.mark.quick
-async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
-    tmp_path: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(tmp_path, chain, made_folder, text_snapshot):
     folder = tmp_path / "data"
     ledger = Ledger.open(folder, chain.genesis)
     await begin_at(ledger, chain, 9)
@@ -148,9 +137,7 @@ async def test_a_lost_starting_snapshot_is_fetched_from_a_replica(
     Ledger.open(folder, chain.genesis).close()
 
 
-async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(
-    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(folder, chain, text_snapshot):
     before = contents(folder)
     given, lied, absent = (needed_blobs(chain, height)["receipts"] for height in (4, 5, 6))
     for name in (given, lied, absent):
@@ -171,7 +158,7 @@ async def test_blobs_are_fetched_from_a_gateway_and_wrong_bytes_are_rejected(
     assert_as_before(report, folder, before, chain)
 
 
-async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, chain: Chain) -> None:
+async def test_a_source_that_refuses_requests_is_asked_only_once(folder, chain):
     before, asked = contents(folder), []
     for height in (4, 5):
         lose_blob(folder, needed_blobs(chain, height)["receipts"])
@@ -188,9 +175,7 @@ async def test_a_source_that_refuses_requests_is_asked_only_once(folder: Path, c
 
 class TestLostNewestBlocks:
     @pytest.mark.quick
-    async def test_they_are_fetched_from_a_replica(
-        self, folder: Path, chain: Chain, made_folder: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_they_are_fetched_from_a_replica(self, folder, chain, made_folder, text_snapshot):
         before = contents(folder)
         sign_for(folder, 14)
         lose_blob(folder, needed_blobs(chain, 13)["certificate"])
@@ -202,9 +187,7 @@ class TestLostNewestBlocks:
         assert report.mended == {"blocks": 1}
         assert_as_before(report, folder, before, chain)
 
-    async def test_votes_lost_lets_the_node_continue_without_them(
-        self, folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_votes_lost_lets_the_node_continue_without_them(self, folder, chain, text_snapshot):
         sign_for(folder, 16)
         assert not (await repair(folder)).after.is_intact
         report = await repair(folder, votes_lost=True)
@@ -217,9 +200,7 @@ class TestLostNewestBlocks:
 
 class TestVotes:
     @pytest.mark.parametrize("how", ["gone", "damaged"])
-    async def test_a_new_vote_database_is_created_only_with_votes_lost(
-        self, folder: Path, chain: Chain, how: str
-    ) -> None:
+    async def test_a_new_vote_database_is_created_only_with_votes_lost(self, folder, chain, how):
         votes = folder / "votes.sqlite"
         votes.unlink() if how == "gone" else flip_page(votes)
         damaged = None if how == "gone" else votes.read_bytes()
@@ -230,7 +211,7 @@ class TestVotes:
         assert how == "gone" or votes.with_name("votes.sqlite.damaged-1").read_bytes() == damaged
         Ledger.open(folder, chain.genesis).close()
 
-    async def test_a_sole_validator_does_not_need_votes_lost(self, tmp_path: Path) -> None:
+    async def test_a_sole_validator_does_not_need_votes_lost(self, tmp_path):
         """No other node has seen the votes that it signed but did not commit."""
         genesis = make_genesis(first_directory({"a": 1}))
         Ledger.open(tmp_path, genesis).close()
@@ -239,9 +220,7 @@ class TestVotes:
         Ledger.open(tmp_path, genesis).close()
 
 
-async def test_the_genesis_of_another_world_is_refused(
-    folder: Path, chain: Chain, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_the_genesis_of_another_world_is_refused(folder, chain, text_snapshot):
     lose_blob(folder, needed_blobs(chain, 5)["journal"])
     with pytest.raises(InvalidField) as caught:
         await repair(folder, genesis=make_genesis(first_directory({"a": 1})))

@@ -1,7 +1,5 @@
 """The draft exchange: validation, merging of signatures, gossip, expiry and per-key quotas."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -9,7 +7,6 @@ from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.errors import GatewayError
 from agentworld_core import signing
@@ -65,9 +62,7 @@ def held(board: DraftExchange) -> list[Directory | Revocation]:
     return [document for document, _ in board.drafts()]
 
 
-async def test_copies_merge_their_valid_signatures_including_those_of_proposed_governance_keys(
-    board: DraftExchange,
-) -> None:
+async def test_copies_merge_their_valid_signatures_including_those_of_proposed_governance_keys(board):
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     await board.offer(directory("ann", "eve", governance=governance))
     copy = directory("ann", "new", governance=governance)
@@ -77,7 +72,7 @@ async def test_copies_merge_their_valid_signatures_including_those_of_proposed_g
     assert held(board) == [directory("ann", "bob", "new", governance=governance)]
 
 
-async def test_drafts_that_cannot_become_valid_are_refused(it: Rig, board: DraftExchange) -> None:
+async def test_drafts_that_cannot_become_valid_are_refused(it, board):
     it.ledger.revocations.add(statement(signer("bob").key_id, "gov", "ann"))
     governance = (*FIRST.governance, key_entry(signer("new").public_key, 1))
     refused = [
@@ -101,9 +96,7 @@ async def test_drafts_that_cannot_become_valid_are_refused(it: Rig, board: Draft
     assert held(board) == []
 
 
-async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(
-    board: DraftExchange, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(board, text_snapshot):
     await board.offer(directory("ann"))
     await asyncio.sleep(50)
     await board.offer(directory("ann"))
@@ -117,7 +110,7 @@ async def test_a_draft_expires_a_minute_after_the_last_validly_signed_copy(
     assert held(board) == []
 
 
-async def test_obsolete_drafts_and_signatures_of_revoked_keys_are_dropped(it: Rig, board: DraftExchange) -> None:
+async def test_obsolete_drafts_and_signatures_of_revoked_keys_are_dropped(it, board):
     both, by_bob, done = revocation("ann", "bob"), revocation("bob", of="b"), revocation("ann", of="bob")
     mortal = directory("ann", expires_at_ms=unix_ms() + 5000)
     for document in (both, by_bob, done, mortal, directory("ann")):
@@ -133,7 +126,7 @@ async def test_obsolete_drafts_and_signatures_of_revoked_keys_are_dropped(it: Ri
     assert held(board) == [left]
 
 
-async def test_one_key_cannot_evict_the_drafts_of_another_even_with_cosigned_drafts(board: DraftExchange) -> None:
+async def test_one_key_cannot_evict_the_drafts_of_another_even_with_cosigned_drafts(board):
     own = directory("ann")
     await board.offer(own)
     for number in range(5 * DRAFTS_PER_KEY):
@@ -144,16 +137,14 @@ async def test_one_key_cannot_evict_the_drafts_of_another_even_with_cosigned_dra
     assert len(held(board)) == 2 * DRAFTS_PER_KEY
 
 
-async def test_the_drafts_of_one_key_are_limited_in_bytes(board: DraftExchange) -> None:
+async def test_the_drafts_of_one_key_are_limited_in_bytes(board):
     revoked = tuple(RevokedKey(f"{number:032x}", "0" * 64) for number in range(4096))
     for number in range(4):
         await board.offer(directory("bob", revoked=revoked, reason=str(number)))
     assert [document.reason for document in held(board)] == ["2", "3"]
 
 
-async def test_a_draft_is_verified_once_and_gossiped_when_it_changes_or_after_ten_seconds(
-    it: Rig, board: DraftExchange, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_draft_is_verified_once_and_gossiped_when_it_changes_or_after_ten_seconds(it, board, monkeypatch):
     heard, checked, verify = [], [], signing.verify_bytes
     monkeypatch.setattr(signing, "verify_bytes", lambda *given: checked.append(given) or verify(*given))
     (await it.peer("peer-a")).subscribe(TOPIC, lambda _peer, payload: heard.append(payload))
@@ -164,7 +155,7 @@ async def test_a_draft_is_verified_once_and_gossiped_when_it_changes_or_after_te
     assert len(checked) == 2
 
 
-async def test_gossiped_drafts_are_accepted_and_a_sender_of_garbage_is_banned(it: Rig, board: DraftExchange) -> None:
+async def test_gossiped_drafts_are_accepted_and_a_sender_of_garbage_is_banned(it, board):
     honest, liar, document = await it.peer("peer-a"), await it.peer("peer-b"), revocation("ann")
     await liar.publish(TOPIC, b"rubbish")
     await eventually(lambda: it.refused(GOSSIP))
@@ -174,14 +165,12 @@ async def test_gossiped_drafts_are_accepted_and_a_sender_of_garbage_is_banned(it
 
 
 @pytest.mark.usefixtures("board")
-async def test_a_founding_request_returns_the_genesis(it: Rig) -> None:
+async def test_a_founding_request_returns_the_genesis(it):
     answer = await (await it.peer("peer-a")).request(ME, FOUNDING, b"anything", timeout=5)
     assert answer == drafts.Draft(document=GENESIS).encode()
 
 
-async def test_a_draft_offered_to_one_node_is_listed_by_the_others(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_draft_offered_to_one_node_is_listed_by_the_others(tmp_path, text_snapshot):
     async with memory_world(material.Material(tmp_path, validators=("v0", "v1"))) as world:
         documents = [material.next_epoch(world.material.genesis.directory), material.revocation(signer("a").key_id)]
         async with world.nodes["v0"].client() as one, world.nodes["v1"].client() as other:

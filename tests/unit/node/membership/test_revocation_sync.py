@@ -1,10 +1,7 @@
 """Anti-entropy for revocations: a node catches up before it votes, and one node reports the state of all members."""
 
-from __future__ import annotations
-
 import asyncio
 import time
-from pathlib import Path
 from types import SimpleNamespace
 from unittest.mock import AsyncMock
 
@@ -56,9 +53,7 @@ def comparer_of(it: Rig) -> RevocationComparer:
     )
 
 
-async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(tmp_path, monkeypatch):
     async with memory_world(Material(tmp_path)) as world:
         await world.commit("v0", registrations(1)[1])
         await world.nodes["v2"].stop()
@@ -79,7 +74,7 @@ async def test_a_restarted_node_learns_of_missed_revocations_before_it_votes(
         assert all(known)
 
 
-async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quorum(tmp_path: Path) -> None:
+async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quorum(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         (node,) = await world.start("v0")
         await eventually(lambda: node.node.health.not_ready() == NO_PEER)
@@ -90,9 +85,7 @@ async def test_a_node_is_not_ready_until_it_has_compared_revocations_with_a_quor
         await eventually(node.node.revocations_synced.is_set)
 
 
-async def test_nodes_that_all_stalled_together_compare_again_and_resume(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_nodes_that_all_stalled_together_compare_again_and_resume(tmp_path, monkeypatch):
     """On a busy machine, all nodes can stall at the same time, so that none of them is known to be up to date."""
     held_up = 0.0
     clock = SimpleNamespace(monotonic=lambda: time.monotonic() + held_up)
@@ -113,9 +106,7 @@ async def test_nodes_that_all_stalled_together_compare_again_and_resume(
         await world.commit("v0", registrations(1, prefix="b")[1])
 
 
-async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off(it, monkeypatch):
     looks: list[float] = []
     monkeypatch.setattr(it.network, "connected", lambda: looks.append(asyncio.get_running_loop().time()) or ())
     comparer_of(it).start(it.tasks)
@@ -125,7 +116,7 @@ async def test_a_node_without_a_quorum_polls_quickly_at_first_and_then_backs_off
     assert len([time for time in since if time >= 60]) <= 150
 
 
-async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(tmp_path: Path) -> None:
+async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_it(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         liar = world.network("v3")
         liar.serve(protocol("compare_revocations"), AsyncMock(return_value=b""))
@@ -140,7 +131,7 @@ async def test_a_node_connected_only_to_a_lying_member_stops_voting_and_reports_
         await liar.stop()
 
 
-async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path: Path, shorten) -> None:
+async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path, shorten):
     shorten(revocation_sync, "MISSED_CHECKPOINTS", 1)
     async with memory_world(Material(tmp_path), start=False) as world:
         say = AsyncMock(return_value=b"")  # an empty answer means that the sets are equal
@@ -159,7 +150,7 @@ async def test_a_node_stops_voting_while_members_give_no_valid_answers(tmp_path:
             await member.stop()
 
 
-async def test_each_member_is_compared_with_the_revocations_merged_so_far(it: Rig) -> None:
+async def test_each_member_is_compared_with_the_revocations_merged_so_far(it):
     """Member a has the same set, b has one more revocation, c lacks that one, and an unknown signer impersonates d."""
     known, news, claimed = (worlds.signer(name).key_id for name in ("known", "news", "claimed"))
     comparer = comparer_of(it)
@@ -187,7 +178,7 @@ async def test_each_member_is_compared_with_the_revocations_merged_so_far(it: Ri
     }
 
 
-async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(it: Rig) -> None:
+async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(it):
     """An observer that starts from the genesis receives a checkpoint from a member that has since rotated its key."""
     checkpoints = comparer_of(it)._checkpoints
     said = sign(RevocationCheckpoint("aurora", "a", unix_ms(), 0, set_hash([]), "", b""), worlds.signer("a-2"))
@@ -201,7 +192,7 @@ async def test_an_unknown_key_is_reported_as_refused_only_after_catching_up(it: 
     assert checkpoints.refused == {"a"}, "a member that this node does not know yet is not reported"
 
 
-async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks_nothing(tmp_path: Path) -> None:
+async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks_nothing(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world)
         await world.start()
@@ -225,7 +216,7 @@ async def test_the_report_lists_diverged_members_and_a_stalled_comparison_blocks
         assert nodes["v0"].revocations_synced.is_set()
 
 
-async def test_only_the_holder_of_the_reconcile_lease_compares_members(tmp_path: Path) -> None:
+async def test_only_the_holder_of_the_reconcile_lease_compares_members(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, lease=str(tmp_path / "reconcile.json"))
         await world.start()
@@ -239,7 +230,7 @@ async def test_only_the_holder_of_the_reconcile_lease_compares_members(tmp_path:
         assert (len(first), compared().keys()) == (1, first.keys())
 
 
-async def test_checkpoints_and_comparisons_have_separate_intervals(tmp_path: Path) -> None:
+async def test_checkpoints_and_comparisons_have_separate_intervals(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0", "v1")), start=False) as world:
         follow(world, checkpointInterval="1m")
         await world.start()
@@ -251,7 +242,7 @@ async def test_checkpoints_and_comparisons_have_separate_intervals(tmp_path: Pat
         assert comparer.checkpoint_ms == announced > 0
 
 
-async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path: Path) -> None:
+async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path):
     async with memory_world(Material(tmp_path), start=False) as world:
         follow(world, checkpointInterval="1m", reconcileInterval="1m")
         await world.start()
@@ -260,7 +251,7 @@ async def test_the_first_report_does_not_list_running_members_as_silent(tmp_path
         assert comparer.report.named("in_sync") == ("v1", "v2", "v3")
 
 
-async def test_a_forged_checkpoint_is_reported_and_has_no_lasting_effect(tmp_path: Path) -> None:
+async def test_a_forged_checkpoint_is_reported_and_has_no_lasting_effect(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0", "v1", "v2", "v3")), start=False) as world:
         follow(world)
         await world.start("v0", "v1", "v2")

@@ -1,7 +1,5 @@
 """Signed membership directories and revocations are accepted once, stored durably and gossiped, despite bad input."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json
@@ -9,7 +7,6 @@ from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.errors import AgentWorldError, InvalidField, KeyRevoked, StateMismatch, TooLarge
@@ -50,7 +47,7 @@ def records(folder: Path, kind: str) -> int:
 
 
 class TestDirectories:
-    async def test_the_next_directory_is_pending_until_a_block_includes_it(self, it: Rig, role: MembershipRole) -> None:
+    async def test_the_next_directory_is_pending_until_a_block_includes_it(self, it, role):
         answer = await role.submit_directory(NEXT)
         assert (answer["epoch"], answer["status"], it.validator.told) == (2, "waiting", 1)
         assert (await role.submit_directory(NEXT))["status"] == "waiting"
@@ -59,9 +56,7 @@ class TestDirectories:
         assert it.waiting_directory.get() is None
         assert (await role.submit_directory(NEXT))["status"] == "committed"
 
-    async def test_a_second_directory_for_the_same_epoch_is_refused(
-        self, role: MembershipRole, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_a_second_directory_for_the_same_epoch_is_refused(self, role, text_snapshot):
         await role.submit_directory(NEXT)
         other = signed(next_directory(FIRST, DirectoryChanges(reason="another"), now_ms=2000), "gov")
         with pytest.raises(StateMismatch) as caught:
@@ -73,7 +68,7 @@ class TestDirectories:
         assert caught.value.field == "epoch"
         assert str(caught.value) == text_snapshot
 
-    async def test_refusals_from_the_api_and_from_gossip_are_audited_with_their_reasons(self, it: Rig) -> None:
+    async def test_refusals_from_the_api_and_from_gossip_are_audited_with_their_reasons(self, it):
         chain = Chain()
         two = successor(FIRST, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
         three = successor(two, DirectoryChanges())
@@ -111,7 +106,7 @@ class TestDirectories:
         assert entries[-1]["asked_by"] == "peer-a"
         assert LEAKED in {item.key_id for item in it.ledger.directory(None).revoked}
 
-    async def test_the_first_failing_check_determines_the_reason(self, it: Rig) -> None:
+    async def test_the_first_failing_check_determines_the_reason(self, it):
         """Start with a directory that fails every check, and fix one error at a time, in the order of the checks."""
         two = successor(FIRST, DirectoryChanges(revoked=[revoked_key(statement(LEAKED, "gov"))]))
         right = successor(two, DirectoryChanges())
@@ -141,7 +136,7 @@ class TestDirectories:
             assert caught.value.reason == reason
         assert wrong == right
 
-    async def test_an_expired_directory_is_dropped_and_refused(self, it: Rig, monkeypatch: pytest.MonkeyPatch) -> None:
+    async def test_an_expired_directory_is_dropped_and_refused(self, it, monkeypatch):
         role = it.membership()
         now = 5_000
         monkeypatch.setattr(clock, "unix_ms", lambda: now)
@@ -160,14 +155,14 @@ class TestDirectories:
             await role.submit_directory(mortal)  # the clock was set back, but the chain's time is past the expiry
         assert (caught.value.field, caught.value.reason) == ("expires_at_ms", EXPIRED)
 
-    async def test_only_verified_directories_are_relayed(self, role: MembershipRole) -> None:
+    async def test_only_verified_directories_are_relayed(self, role):
         forged, old = (dataclasses.replace(one, reason="forged") for one in (NEXT, FIRST))
         later = successor(successor(NEXT, DirectoryChanges()), DirectoryChanges())
         messages = [*map(encode, (forged, later, NEXT, NEXT, forged, old)), b"garbage"]
         relayed = [role._on_directory(f"peer-{number}", message) for number, message in enumerate(messages)]
         assert relayed == [False, False, True, True, False, False, False]
 
-    async def test_a_peer_is_not_banned_for_a_directory_that_expired_by_the_local_clock(self, it: Rig) -> None:
+    async def test_a_peer_is_not_banned_for_a_directory_that_expired_by_the_local_clock(self, it):
         it.membership()
         mortal = signed(dataclasses.replace(NEXT, expires_at_ms=NEXT.issued_at_ms + 1, signatures=()), "gov")
         peer = await it.peer("peer-a")
@@ -176,8 +171,8 @@ class TestDirectories:
         assert it.scores.banned(monotonic_ms()) == []
 
     async def test_a_sender_of_garbage_is_banned_and_a_gossiped_directory_is_pending_while_its_signer_is_valid(
-        self, it: Rig
-    ) -> None:
+        self, it
+    ):
         role, liar, honest = it.membership(), await it.peer("peer-liar"), await it.peer("peer-honest")
         for _ in range(100):
             await liar.publish(DIRECTORIES, b"garbage")
@@ -192,9 +187,7 @@ class TestDirectories:
         with pytest.raises(KeyRevoked):
             await role.submit_directory(NEXT)
 
-    async def test_a_pending_directory_is_rebroadcast_even_if_it_is_too_large_for_gossip(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_pending_directory_is_rebroadcast_even_if_it_is_too_large_for_gossip(self, it, monkeypatch):
         monkeypatch.setattr(membership_module, "REPEAT_SECONDS", 0.01)
         role = it.membership()
         tried: list[tuple[str, bytes]] = []
@@ -209,7 +202,7 @@ class TestDirectories:
 
 
 class TestRevocations:
-    async def test_only_verified_revocations_are_relayed(self, it: Rig) -> None:
+    async def test_only_verified_revocations_are_relayed(self, it):
         exchange = it.membership().exchange
         right, forged, strange = statement(LEAKED, "gov"), statement(LEAKED), statement(LEAKED, "eve")
 
@@ -220,9 +213,7 @@ class TestRevocations:
         await eventually(lambda: LEAKED in it.keyring.revocations)
         assert relayed(b"garbage", b"", b"", encode(right), encode(forged)) == [False, False, False, True, False]
 
-    async def test_a_revocation_applies_only_once_durable_even_if_its_caller_is_cancelled(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_revocation_applies_only_once_durable_even_if_its_caller_is_cancelled(self, tmp_path, monkeypatch):
         async with rig(tmp_path) as it:
             role = it.membership()
             disk = asyncio.Event()
@@ -242,9 +233,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
-    async def test_a_backlog_is_stored_without_forged_revocations_and_those_of_trusted_keys(
-        self, tmp_path: Path
-    ) -> None:
+    async def test_a_backlog_is_stored_without_forged_revocations_and_those_of_trusted_keys(self, tmp_path):
         async with rig(tmp_path) as it:
             old = [statement(f"{number:032x}", "gov") for number in range(3)]
             others = [statement("ab" * 16, "thief"), statement(signer("gov").key_id, "gov")]
@@ -252,7 +241,7 @@ class TestRevocations:
             assert it.keyring.revocations.in_order == old
         assert records(tmp_path, REVOCATION) == 3
 
-    async def test_a_revocation_received_from_many_sources_is_stored_once(self, tmp_path: Path) -> None:
+    async def test_a_revocation_received_from_many_sources_is_stored_once(self, tmp_path):
         async with rig(tmp_path) as it:
             role = it.membership()
             peers = [await it.peer(f"peer-{name}") for name in "abcd"]
@@ -267,9 +256,7 @@ class TestRevocations:
             await eventually(lambda: LEAKED in it.keyring.revocations.key_ids)
         assert records(tmp_path, REVOCATION) == 1
 
-    async def test_a_submitted_revocation_is_rebroadcast_for_a_limited_time(
-        self, it: Rig, role: MembershipRole
-    ) -> None:
+    async def test_a_submitted_revocation_is_rebroadcast_for_a_limited_time(self, it, role):
         await role.submit_revocation(statement(LEAKED, "gov"), force=False)
         late = await it.peer("peer-late")
         heard: list[bytes] = []
@@ -277,7 +264,7 @@ class TestRevocations:
         await eventually(lambda: len(heard) >= 2)
         await eventually(lambda: not role._repeated)
 
-    async def test_a_gossiped_revocation_is_not_rebroadcast_periodically(self, it: Rig) -> None:
+    async def test_a_gossiped_revocation_is_not_rebroadcast_periodically(self, it):
         role, peer = it.membership(), await it.peer("peer-a")
         heard: list[bytes] = []
         peer.subscribe(REVOCATIONS, lambda _peer, data: heard.append(data))
@@ -285,7 +272,7 @@ class TestRevocations:
         await eventually(lambda: len(heard) == 1)
         assert not role._repeated
 
-    async def test_a_peer_is_not_banned_for_a_revocation_from_a_newer_epoch(self, it: Rig) -> None:
+    async def test_a_peer_is_not_banned_for_a_revocation_from_a_newer_epoch(self, it):
         chain, early = Chain(), encode(statement(LEAKED, "new"))
         it.membership()
         peer = await it.peer("peer-a")
@@ -299,7 +286,7 @@ class TestRevocations:
         await peer.publish(REVOCATIONS, early)
         await eventually(lambda: LEAKED in it.keyring.revocations)
 
-    async def test_a_flood_of_forged_revocations_is_cheap_and_does_not_block_honest_peers(self, it: Rig) -> None:
+    async def test_a_flood_of_forged_revocations_is_cheap_and_does_not_block_honest_peers(self, it):
         it.membership()
         honest = await it.peer("peer-a")
         stolen = dataclasses.replace(statement(LEAKED, "gov"), reason="in the name of governance")
@@ -319,7 +306,7 @@ class TestRevocations:
         assert refused["unauthorized"] < 10 * TOLERATED_REFUSALS.burst, "the others are dropped unread"
 
     @pytest.mark.parametrize("payload", [b"", b"garbage", encode(NEXT)])
-    async def test_malformed_revocations_are_refused(self, it: Rig, payload: bytes) -> None:
+    async def test_malformed_revocations_are_refused(self, it, payload):
         it.membership()
         liar = await it.peer("peer-liar")
         for _ in range(20):
@@ -327,14 +314,14 @@ class TestRevocations:
         await eventually(lambda: sum(it.refused("membership.revoke").values()) == 1)
         assert not it.keyring.revocations.key_ids
 
-    async def test_reconcile_fetches_valid_revocations_that_gossip_missed(self, it: Rig) -> None:
+    async def test_reconcile_fetches_valid_revocations_that_gossip_missed(self, it):
         role, peer = it.membership(), await it.peer("peer-a")
         offer(peer, SharedRevocations, statement(LEAKED, "gov"), statement(signer("other").key_id, "eve"))
         found = await role.exchange.reconcile("peer-a")
         assert found == SetComparison(in_sync=False, missing=2, merged=1, refused=1)
         assert it.keyring.revocations.key_ids == {LEAKED}, "what proves nothing is not taken from anybody"
 
-    async def test_a_key_revoked_in_a_response_is_invalid_for_the_rest_of_that_response(self, it: Rig) -> None:
+    async def test_a_key_revoked_in_a_response_is_invalid_for_the_rest_of_that_response(self, it):
         role, peer = it.membership(), await it.peer("peer-a")
         own = statement(signer("gov").key_id, "gov")
         offer(peer, SharedRevocations, own, statement(LEAKED, "gov"))
@@ -343,7 +330,7 @@ class TestRevocations:
         assert it.keyring.revocations.key_ids == {own.key_id}
         assert it.refused("compare_revocations") == {"key_revoked": 1}
 
-    async def test_a_peer_that_does_not_compare_sets_or_answers_garbage_is_not_in_sync(self, it: Rig) -> None:
+    async def test_a_peer_that_does_not_compare_sets_or_answers_garbage_is_not_in_sync(self, it):
         role, peer = it.membership(), await it.peer("peer-a")
         peer.serve(protocol("get_revocations"), AsyncMock(return_value=b""))
         assert await role.exchange.reconcile("peer-a") is None
@@ -351,9 +338,7 @@ class TestRevocations:
         assert await role.exchange.reconcile("peer-a") is None
         assert not it.keyring.revocations.key_ids
 
-    async def test_a_compare_request_returns_the_difference_unless_the_sets_are_equal(
-        self, it: Rig, role: MembershipRole
-    ) -> None:
+    async def test_a_compare_request_returns_the_difference_unless_the_sets_are_equal(self, it, role):
         peer = await it.peer("peer-a")
         await role.submit_revocation(statement(LEAKED, "gov"), force=False)
 

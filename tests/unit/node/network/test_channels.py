@@ -1,7 +1,5 @@
 """A broken request stream ends only that stream, and not the libp2p host."""
 
-from __future__ import annotations
-
 from types import SimpleNamespace
 from typing import Any, cast
 
@@ -79,7 +77,7 @@ async def outbound_of_a_host_that_ends(stream: BreakingStream, nursery: trio.Nur
 
 @pytest.mark.quick
 @pytest.mark.parametrize("case", [outbound, inbound_of_a_host_that_ends, outbound_of_a_host_that_ends])
-def test_a_stream_that_fails_during_cancellation_does_not_crash_the_host(case: Any) -> None:
+def test_a_stream_that_fails_during_cancellation_does_not_crash_the_host(case):
     async def main() -> None:
         stream = BreakingStream()
         async with trio.open_nursery() as nursery:

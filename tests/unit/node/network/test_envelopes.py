@@ -1,7 +1,5 @@
 """Envelopes authenticate the author of a gossip message, and are wire-compatible with gossipsub."""
 
-from __future__ import annotations
-
 import pytest
 from libp2p.pubsub.pb import rpc_pb2
 from libp2p.pubsub.validators import signature_validator
@@ -25,7 +23,7 @@ def envelopes(seed: int) -> EnvelopeCodec:
 
 
 @pytest.mark.parametrize("size", [0, 127, 128, 70_000])
-def test_envelopes_are_valid_gossipsub_messages_and_are_deduplicated(size: int) -> None:
+def test_envelopes_are_valid_gossipsub_messages_and_are_deduplicated(size):
     author, reader = envelopes(0), envelopes(1)
     data = author.seal(TOPIC, bytes(size))
     message = rpc_pb2.Message.FromString(data)
@@ -36,7 +34,7 @@ def test_envelopes_are_valid_gossipsub_messages_and_are_deduplicated(size: int) 
 
 
 @pytest.mark.parametrize("field", ["from_id", "data", "seqno", "topicIDs", "signature"])
-def test_an_envelope_with_a_missing_field_is_refused_and_does_not_block_the_genuine_one(field: str) -> None:
+def test_an_envelope_with_a_missing_field_is_refused_and_does_not_block_the_genuine_one(field):
     data, reader = envelopes(0).seal(TOPIC, b"said"), envelopes(1)
     message = rpc_pb2.Message.FromString(data)
     message.ClearField(field)
@@ -45,7 +43,7 @@ def test_an_envelope_with_a_missing_field_is_refused_and_does_not_block_the_genu
     assert reader.open(data) is not None
 
 
-def test_the_largest_payload_fits_into_an_rpc_and_a_larger_one_is_refused() -> None:
+def test_the_largest_payload_fits_into_an_rpc_and_a_larger_one_is_refused():
     most = Limits().publish_bytes
     assert envelopes(1).open(envelopes(0).seal("t" * 256, bytes(most))) is not None
     assert most + ENVELOPE_OVERHEAD_BYTES + 16 <= MAX_RPC_BYTES

@@ -36,7 +36,7 @@ def drain(writer: FrameWriter) -> list[bytes]:
     st.integers(min_value=1, max_value=1_000),
     st.integers(0, 2**32),
 )
-def test_messages_are_reassembled_from_arbitrary_chunks(shapes: list[tuple[Kind, int]], pieces: int, seed: int) -> None:
+def test_messages_are_reassembled_from_arbitrary_chunks(shapes, pieces, seed):
     rng = random.Random(seed)
     messages = [Message(kind, number, rng.randbytes(size)) for number, (kind, size) in enumerate(shapes)]
     writer = FrameWriter(queue_bytes=10**9)
@@ -49,7 +49,7 @@ def test_messages_are_reassembled_from_arbitrary_chunks(shapes: list[tuple[Kind,
     assert sorted(got, key=lambda message: message.number) == messages
 
 
-def test_short_messages_overtake_long_ones() -> None:
+def test_short_messages_overtake_long_ones():
     writer = FrameWriter(queue_bytes=10**9)
     for number in range(4):
         writer.put(Message(Kind.VALUE, number, bytes(10 * MAX_FRAGMENT_BYTES)))
@@ -61,7 +61,7 @@ def test_short_messages_overtake_long_ones() -> None:
     assert done[:2] == [(5, 1), (4, 8)], "only the oldest had a turn before"
 
 
-def test_a_long_message_is_not_starved_by_short_ones() -> None:
+def test_a_long_message_is_not_starved_by_short_ones():
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
     writer.put(Message(Kind.VALUE, 0, bytes(10 * MAX_FRAGMENT_BYTES)))
     for number in range(1, 50):
@@ -74,7 +74,7 @@ def test_a_long_message_is_not_starved_by_short_ones() -> None:
     st.lists(st.tuples(st.sampled_from(["", "action", "vote"]), st.integers(0, 3 * MAX_FRAGMENT_BYTES)), max_size=12),
     st.data(),
 )
-def test_messages_in_one_lane_keep_their_order(shapes: list[tuple[str, int]], data: st.DataObject) -> None:
+def test_messages_in_one_lane_keep_their_order(shapes, data):
     writer, frames, done = FrameWriter(queue_bytes=10**9), reader(), []
     for number, (lane, size) in enumerate(shapes):
         writer.put(Message(Kind.GOSSIP, number, bytes(size)), lane)
@@ -87,21 +87,21 @@ def test_messages_in_one_lane_keep_their_order(shapes: list[tuple[str, int]], da
         assert numbers == sorted(numbers)
 
 
-def test_a_short_message_overtakes_a_long_one_in_another_lane() -> None:
+def test_a_short_message_overtakes_a_long_one_in_another_lane():
     writer, frames = FrameWriter(queue_bytes=10**9), reader()
     writer.put(Message(Kind.GOSSIP, 1, bytes(5 * MAX_FRAGMENT_BYTES)), "proposal")
     writer.put(Message(Kind.GOSSIP, 2, b"vote"), "vote")
     assert [message.number for sent in drain(writer) for message in frames.feed(sent)] == [2, 1]
 
 
-def test_small_messages_share_a_write() -> None:
+def test_small_messages_share_a_write():
     writer = FrameWriter(queue_bytes=10**9)
     for number in range(20):
         writer.put(Message(Kind.VALUE, number, b"x" * 100))
     assert len(drain(writer)) == 1
 
 
-def test_writer_refuses_messages_over_its_queue_limit() -> None:
+def test_writer_refuses_messages_over_its_queue_limit():
     writer = FrameWriter(queue_bytes=100_000)
     assert writer.put(Message(Kind.VALUE, 1, bytes(90_000)))
     assert not writer.put(Message(Kind.VALUE, 2, bytes(20_000)))
@@ -110,7 +110,7 @@ def test_writer_refuses_messages_over_its_queue_limit() -> None:
     assert writer.put(Message(Kind.VALUE, 3, bytes(20_000)))
 
 
-def test_writer_refuses_even_short_messages_when_the_peer_never_reads() -> None:
+def test_writer_refuses_even_short_messages_when_the_peer_never_reads():
     writer = FrameWriter(queue_bytes=10**9)
     sent = 0
     while writer.put(Message(Kind.PONG, sent)):
@@ -143,13 +143,13 @@ MORE = 0x80
         b"".join(frame(Kind.VALUE | MORE, number, bytes(999)) for number in range(5)),
     ],
 )
-def test_invalid_frames_are_refused(data: bytes) -> None:
+def test_invalid_frames_are_refused(data):
     with pytest.raises(FrameError):
         list(reader(message_bytes=1000).feed(data))
 
 
 @given(st.binary(max_size=2000))
-def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data: bytes) -> None:
+def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data):
     frames = reader(message_bytes=1000)
     try:
         for message in frames.feed(data):
@@ -159,11 +159,11 @@ def test_random_input_raises_only_frame_error_and_respects_the_size_limit(data: 
 
 
 @given(st.text(max_size=100), st.binary(max_size=1000))
-def test_request_round_trip(protocol: str, payload: bytes) -> None:
+def test_request_round_trip(protocol, payload):
     assert parse_request(encode_request(protocol, payload)) == (protocol, payload)
 
 
 @pytest.mark.parametrize("body", [b"", b"\0", b"\0\2a", b"\0\2\xff\xff"])
-def test_request_without_a_protocol_is_refused(body: bytes) -> None:
+def test_request_without_a_protocol_is_refused(body):
     with pytest.raises(FrameError):
         parse_request(body)

@@ -1,7 +1,5 @@
 """A node's proofs of the internal key, and the limits on its log of refused peers."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.access import AccessPolicy
@@ -12,14 +10,14 @@ from agentworld_node.network.handlers import Counters
 pytestmark = pytest.mark.quick
 
 
-def test_a_node_proves_only_its_current_and_its_previous_key() -> None:
+def test_a_node_proves_only_its_current_and_its_previous_key():
     gate, policies = Gate("own", Counters()), [AccessPolicy(internal_key=digit * 64) for digit in "abcc"]
     for policy in policies:
         gate.update(PeerAdmission(policy=policy))
     assert gate.proofs == (policies[2].key.node_proof("own"), policies[1].key.node_proof("own"))
 
 
-def test_a_pass_takes_the_place_of_the_proofs_while_the_node_has_it() -> None:
+def test_a_pass_takes_the_place_of_the_proofs_while_the_node_has_it():
     gate, policy = Gate("own", Counters()), AccessPolicy(internal_key="a" * 64)
     gate.update(PeerAdmission(policy=policy, own_pass="pass"))
     assert gate.proofs == ("pass",)
@@ -27,7 +25,7 @@ def test_a_pass_takes_the_place_of_the_proofs_while_the_node_has_it() -> None:
     assert gate.proofs == (policy.key.node_proof("own"),)
 
 
-def test_every_refusal_is_counted_but_few_are_logged(caplog: pytest.LogCaptureFixture) -> None:
+def test_every_refusal_is_counted_but_few_are_logged(caplog):
     counters = Counters()
     gate = Gate("own", counters)
     for number in range(100):

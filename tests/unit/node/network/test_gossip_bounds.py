@@ -21,7 +21,7 @@ class Clock:
         return self.now
 
 
-def test_recent_ids_expire_after_one_to_two_lifetimes() -> None:
+def test_recent_ids_expire_after_one_to_two_lifetimes():
     clock = Clock()
     ids = RecentIds(seconds=10, limit=1000, clock=clock)
     assert not ids.has(b"a")
@@ -35,7 +35,7 @@ def test_recent_ids_expire_after_one_to_two_lifetimes() -> None:
     assert ids.has(b"b")
 
 
-def test_recent_ids_are_bounded() -> None:
+def test_recent_ids_are_bounded():
     ids = RecentIds(seconds=10, limit=100, clock=Clock())
     for number in range(10_000):
         ids.add(number.to_bytes(4, "big"))
@@ -43,9 +43,7 @@ def test_recent_ids_are_bounded() -> None:
     assert ids.has((9_999).to_bytes(4, "big"))
 
 
-def test_peer_backoff_expires_even_if_the_wall_clock_changes(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_peer_backoff_expires_even_if_the_wall_clock_changes(monkeypatch):
     router, peer, now = BoundedGossipSub(counters=Counters()), ID(b"peer"), 1000.0
     monkeypatch.setattr(time, "monotonic", lambda: now)
     with monkeypatch.context() as ahead:
@@ -56,7 +54,7 @@ def test_peer_backoff_expires_even_if_the_wall_clock_changes(
     assert not router._check_back_off(peer, "votes")
 
 
-def test_rpc_frames_are_located_in_a_buffer() -> None:
+def test_rpc_frames_are_located_in_a_buffer():
     buffer = bytearray(b"\x03abc\x00\x82\x01" + bytes(130) + b"\x05ab")
     frames = []
     position = 0
@@ -67,12 +65,12 @@ def test_rpc_frames_are_located_in_a_buffer() -> None:
 
 
 @pytest.mark.parametrize("data", [b"\xff\xff\xff\xff\x01", b"\x80\x80\x80\x80", b"\xff\xff\xff\x7f"])
-def test_an_oversized_rpc_is_refused_by_its_length_prefix(data: bytes) -> None:
+def test_an_oversized_rpc_is_refused_by_its_length_prefix(data):
     with pytest.raises(FrameError):
         find_prefixed_span(data, 0, max_length=gossip.MAX_RPC_BYTES)
 
 
 @pytest.mark.parametrize("number", [0, 1, 127, 128, 300, 2**20])
-def test_length_prefix_round_trip(number: int) -> None:
+def test_length_prefix_round_trip(number):
     data = add_length_prefix(bytes(number))
     assert find_prefixed_span(data, 0, max_length=gossip.MAX_RPC_BYTES) == (len(data) - number, len(data))

@@ -29,7 +29,7 @@ class Calls:
             return error.remote_code
 
 
-async def test_an_unknown_protocol_is_distinguished_from_a_handler_error() -> None:
+async def test_an_unknown_protocol_is_distinguished_from_a_handler_error():
     calls = Calls()
 
     async def handler(peer_id: str, payload: bytes) -> bytes:
@@ -45,14 +45,14 @@ async def test_an_unknown_protocol_is_distinguished_from_a_handler_error() -> No
     assert (caught.value.remote_wire, caught.value.retryable) == ("ERR_UNSUPPORTED", False)
 
 
-async def test_last_registration_of_a_protocol_wins() -> None:
+async def test_last_registration_of_a_protocol_wins():
     calls = Calls()
     for answer in (b"first", b"last"):
         calls.server.serve("/x", AsyncMock(return_value=answer))
     assert await calls.outcome() == "last"
 
 
-async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent() -> None:
+async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent():
     calls = Calls()
     calls.server.serve("/x", AsyncMock(side_effect=KeyError("secret")))
     reply = await calls.start()
@@ -60,19 +60,19 @@ async def test_an_unexpected_exception_is_counted_and_its_message_is_not_sent() 
     assert calls.counters.snapshot()["handler_errors"] == 1
 
 
-async def test_an_oversized_response_is_refused_by_the_server() -> None:
+async def test_an_oversized_response_is_refused_by_the_server():
     calls = Calls(Limits(request_bytes=10))
     calls.server.serve("/x", AsyncMock(return_value=bytes(11)))
     assert await calls.outcome() == "too_large"
 
 
-async def test_a_hanging_handler_times_out() -> None:
+async def test_a_hanging_handler_times_out():
     calls = Calls(Limits(serve_seconds=0.01))
     calls.server.serve("/x", lambda *_: asyncio.Event().wait())
     assert await calls.outcome() == "timed_out"
 
 
-async def test_concurrent_requests_are_limited_per_peer_and_in_total() -> None:
+async def test_concurrent_requests_are_limited_per_peer_and_in_total():
     calls = Calls(Limits(serve_per_peer=2, serve_total=3))
     gate = asyncio.Event()
 
@@ -91,7 +91,7 @@ async def test_concurrent_requests_are_limited_per_peer_and_in_total() -> None:
     assert calls.counters.snapshot()["requests_refused"] == 2
 
 
-async def test_a_request_cancelled_before_it_starts_frees_its_slot() -> None:
+async def test_a_request_cancelled_before_it_starts_frees_its_slot():
     calls = Calls(Limits(serve_per_peer=1))
     calls.server.serve("/x", AsyncMock(return_value=b"done"))
     given_up = calls.start()
@@ -100,7 +100,7 @@ async def test_a_request_cancelled_before_it_starts_frees_its_slot() -> None:
     assert await calls.outcome() == "done"
 
 
-async def test_close_cancels_running_handlers_and_refuses_new_requests() -> None:
+async def test_close_cancels_running_handlers_and_refuses_new_requests():
     calls = Calls()
     cancelled = asyncio.Event()
 

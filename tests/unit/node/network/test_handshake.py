@@ -1,7 +1,5 @@
 """The handshake authenticates both ends, and its proofs are valid only for one connection."""
 
-from __future__ import annotations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st

@@ -33,7 +33,7 @@ def make(**limits: int) -> tuple[Inbox, Turns, Counters]:
     return inbox, turns, counters
 
 
-def test_every_subscriber_of_the_topic_gets_messages_in_order() -> None:
+def test_every_subscriber_of_the_topic_gets_messages_in_order():
     inbox, turns, counters = make()
     first: list[bytes] = []
     second: list[bytes] = []
@@ -48,7 +48,7 @@ def test_every_subscriber_of_the_topic_gets_messages_in_order() -> None:
     assert counters.snapshot()["delivered"] == 400
 
 
-def test_a_message_is_relayed_only_after_all_subscribers_accept_it() -> None:
+def test_a_message_is_relayed_only_after_all_subscribers_accept_it():
     inbox, turns, _ = make(queue_messages=2)
     relayed: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: payload != b"bad")
@@ -60,7 +60,7 @@ def test_a_message_is_relayed_only_after_all_subscribers_accept_it() -> None:
     assert relayed == [b"good"]
 
 
-def test_a_full_queue_drops_and_counts_its_oldest_messages() -> None:
+def test_a_full_queue_drops_and_counts_its_oldest_messages():
     inbox, turns, counters = make(queue_messages=3)
     got: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: got.append(payload))
@@ -71,7 +71,7 @@ def test_a_full_queue_drops_and_counts_its_oldest_messages() -> None:
     assert counters.snapshot()["dropped_inbound"] == 2
 
 
-def test_queue_is_bounded_in_bytes_too() -> None:
+def test_queue_is_bounded_in_bytes_too():
     inbox, turns, counters = make(queue_bytes=100)
     got: list[int] = []
     inbox.subscribe("t", lambda _author, payload: got.append(len(payload)))
@@ -83,7 +83,7 @@ def test_queue_is_bounded_in_bytes_too() -> None:
     assert counters.snapshot()["dropped_inbound"] == 4
 
 
-def test_a_flood_on_one_topic_does_not_delay_another() -> None:
+def test_a_flood_on_one_topic_does_not_delay_another():
     inbox, turns, _ = make(queue_messages=1000)
     order: list[str] = []
     inbox.subscribe("flood", lambda _author, _payload: order.append("flood"))
@@ -97,7 +97,7 @@ def test_a_flood_on_one_topic_does_not_delay_another() -> None:
     assert order.count("flood") == 1000
 
 
-def test_failing_handler_is_counted_and_the_others_are_served() -> None:
+def test_failing_handler_is_counted_and_the_others_are_served():
     inbox, turns, counters = make()
     got: list[bytes] = []
 
@@ -112,7 +112,7 @@ def test_failing_handler_is_counted_and_the_others_are_served() -> None:
     assert counters.snapshot()["handler_errors"] == 1
 
 
-def test_a_detached_inbox_drops_queued_and_new_messages() -> None:
+def test_a_detached_inbox_drops_queued_and_new_messages():
     inbox, turns, _ = make()
     got: list[bytes] = []
     inbox.subscribe("t", lambda _author, payload: got.append(payload))

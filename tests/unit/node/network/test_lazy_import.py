@@ -1,7 +1,5 @@
 """A node imports only the parts of libp2p that it uses, and other code in the process can still use the rest."""
 
-from __future__ import annotations
-
 import importlib
 import subprocess
 import sys
@@ -21,7 +19,7 @@ print(ResourceManager().limits is not None)
 """
 
 
-def test_unused_modules_are_not_imported_until_other_code_in_the_process_uses_them() -> None:
+def test_unused_modules_are_not_imported_until_other_code_in_the_process_uses_them():
     """If a libp2p upgrade fails this test, find out why it imports more, and try to extend ``DEFERRED_MODULES``."""
     result = subprocess.run([sys.executable, "-c", PROGRAM], check=True, capture_output=True, text=True, timeout=240)
     imported, *uses = result.stdout.splitlines()
@@ -30,7 +28,7 @@ def test_unused_modules_are_not_imported_until_other_code_in_the_process_uses_th
 
 
 @pytest.mark.parametrize("name", sorted(DEFERRED_MODULES))
-def test_every_deferred_module_exists(name: str) -> None:
+def test_every_deferred_module_exists(name):
     try:
         importlib.import_module(name)
     except ModuleNotFoundError as error:

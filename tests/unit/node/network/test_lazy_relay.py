@@ -1,7 +1,5 @@
 """Lazy relay: a message received directly from its author is announced to most peers, and pushed only to a few."""
 
-from __future__ import annotations
-
 import pytest
 from libp2p.peer.id import ID
 
@@ -19,7 +17,7 @@ def told(of: LazyRelay) -> dict[ID, dict[str, list[bytes]]]:
     return {peer: dict(topics) for peer, topics in of.pop_announcements().items()}
 
 
-def test_announcements_are_grouped_by_topic_and_sent_once() -> None:
+def test_announcements_are_grouped_by_topic_and_sent_once():
     lazy = LazyRelay()
     assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
     assert lazy.schedule("votes", b"2", BOB, [ONE]) == []
@@ -28,7 +26,7 @@ def test_announcements_are_grouped_by_topic_and_sent_once() -> None:
     assert told(lazy) == {}
 
 
-def test_a_message_is_not_announced_to_a_peer_that_has_announced_it() -> None:
+def test_a_message_is_not_announced_to_a_peer_that_has_announced_it():
     lazy = LazyRelay()
     lazy.schedule("votes", b"1", ADA, [ONE, TWO])
     lazy.schedule("votes", b"2", ADA, [ONE])
@@ -37,7 +35,7 @@ def test_a_message_is_not_announced_to_a_peer_that_has_announced_it() -> None:
     assert told(lazy) == {ONE: {"votes": [b"2"]}, TWO: {"votes": [b"1"]}}
 
 
-def test_an_authors_messages_are_pushed_to_a_peer_that_repeatedly_requests_them() -> None:
+def test_an_authors_messages_are_pushed_to_a_peer_that_repeatedly_requests_them():
     lazy = LazyRelay()
     for _ in range(gossip.PUSH_AFTER_REQUESTS):
         assert lazy.schedule("votes", b"1", ADA, [ONE, TWO]) == []
@@ -46,7 +44,7 @@ def test_an_authors_messages_are_pushed_to_a_peer_that_repeatedly_requests_them(
     assert lazy.schedule("votes", b"3", BOB, [ONE, TWO]) == []
 
 
-def test_request_counts_expire_unless_the_peer_keeps_requesting() -> None:
+def test_request_counts_expire_unless_the_peer_keeps_requesting():
     lazy = LazyRelay()
     for _ in range(gossip.PUSH_AFTER_REQUESTS):
         lazy.record_request(ADA, ONE, now=100.0)
@@ -59,7 +57,7 @@ def test_request_counts_expire_unless_the_peer_keeps_requesting() -> None:
     assert lazy.needs_push(BOB, TWO)
 
 
-def test_messages_are_pushed_when_too_many_announcements_are_queued() -> None:
+def test_messages_are_pushed_when_too_many_announcements_are_queued():
     lazy = LazyRelay()
     pushed = [lazy.schedule("votes", b"%d" % number, EVE, [ONE]) for number in range(1100)]
     assert pushed[:1024] == [[]] * 1024
@@ -68,7 +66,7 @@ def test_messages_are_pushed_when_too_many_announcements_are_queued() -> None:
     assert lazy.schedule("votes", b"again", EVE, [ONE]) == []
 
 
-def test_request_counts_are_bounded_for_any_number_of_authors() -> None:
+def test_request_counts_are_bounded_for_any_number_of_authors():
     lazy = LazyRelay()
     for number in range(20_000):
         lazy.record_request(b"%d" % number, ONE, now=1.0)

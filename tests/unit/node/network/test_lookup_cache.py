@@ -1,7 +1,5 @@
 """The results of DHT lookups are cached for a limited time."""
 
-from __future__ import annotations
-
 import asyncio
 from collections.abc import Sequence
 
@@ -25,7 +23,7 @@ class Answers(MemoryDiscovery):
         return [] if self.value is None else [self.value]
 
 
-async def test_providers_are_cached_for_ten_minutes_unless_all_are_useless() -> None:
+async def test_providers_are_cached_for_ten_minutes_unless_all_are_useless():
     answers = Answers("a")
     lookups = CachedLookups(answers)
     assert await lookups.providers("key") == [Peer("a")]
@@ -39,7 +37,7 @@ async def test_providers_are_cached_for_ten_minutes_unless_all_are_useless() -> 
     assert await lookups.providers("key", useless="bcdefghijkl") == [Peer("m")]
 
 
-async def test_values_are_cached_for_five_minutes_and_empty_results_are_not() -> None:
+async def test_values_are_cached_for_five_minutes_and_empty_results_are_not():
     answers = Answers()
     lookups = CachedLookups(answers)
     assert list(await lookups.get("key")) == []

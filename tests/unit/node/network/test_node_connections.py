@@ -1,9 +1,6 @@
 """Whole nodes connect over TLS on loopback, with the default settings and in virtual time."""
 
-from __future__ import annotations
-
 import dataclasses
-from pathlib import Path
 
 from agentworld_core.planning.node_config import LeaseConfig
 from agentworld_core.planning.topology import NEW_WORLD
@@ -20,7 +17,7 @@ async def start_with_tls(world: MemoryWorld, name: str) -> RunningNode:
     return running
 
 
-async def test_a_gateway_connects_to_its_validator_and_notices_when_it_freezes(tmp_path: Path) -> None:
+async def test_a_gateway_connects_to_its_validator_and_notices_when_it_freezes(tmp_path):
     material = Material(tmp_path, validators=("v0",), others=("g0",), parameters=NEW_WORLD, lease=LeaseConfig())
     async with memory_world(material, start=False) as world:
         validator = await start_with_tls(world, "v0")
@@ -37,7 +34,7 @@ async def test_a_gateway_connects_to_its_validator_and_notices_when_it_freezes(t
         await within(lambda: gateway.network.counters()["connections_aborted"], "the end of the connection")
 
 
-async def test_a_restored_party_becomes_ready_once_it_has_searched_for_its_original(tmp_path: Path) -> None:
+async def test_a_restored_party_becomes_ready_once_it_has_searched_for_its_original(tmp_path):
     material = Material(tmp_path, validators=("a-0",), parameters=dataclasses.replace(NEW_WORLD, leaseless=True))
     material.share_among_parties()
     material.write_settings({"instance": {"id": "b" * 32, "party": "a", "isRestored": True}})

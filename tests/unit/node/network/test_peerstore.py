@@ -1,7 +1,5 @@
 """Peer records use the wall clock as their sequence number, so the peerstore must tolerate a clock that was ahead."""
 
-from __future__ import annotations
-
 import time
 
 import pytest
@@ -19,7 +17,7 @@ pytestmark = pytest.mark.quick
 HOUR_NS = 3600 * 10**9
 
 
-def test_a_record_replaces_one_from_the_future_but_an_old_record_is_refused() -> None:
+def test_a_record_replaces_one_from_the_future_but_an_old_record_is_refused():
     store = create_swarm(
         bytes(32), counters=Counters(), changed=lambda *_: None, admits=bool, on_refused=lambda *_: None
     ).peerstore

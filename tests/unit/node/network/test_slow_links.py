@@ -1,7 +1,5 @@
 """Two streams on a simulated slow link: timeouts, priorities, repetitions and cancellation."""
 
-from __future__ import annotations
-
 import asyncio
 import time
 from collections.abc import AsyncIterator, Callable
@@ -122,7 +120,7 @@ async def seconds_until_timeout(end: End, protocol: str, payload: bytes = b"") -
 
 @pytest.mark.slow
 @pytest.mark.parametrize("delay", [0.1, 1.5])
-async def test_transfers_that_take_many_timeouts_succeed_in_both_directions(link: SlowLink, delay: float) -> None:
+async def test_transfers_that_take_many_timeouts_succeed_in_both_directions(link, delay):
     link.up.delay = link.down.delay = delay
     await asyncio.sleep(10)
     assert await link.near.get(300_000) == 300_000
@@ -130,12 +128,12 @@ async def test_transfers_that_take_many_timeouts_succeed_in_both_directions(link
     assert link.far.uploads == [300_000]
 
 
-async def test_progress_is_noticed_within_a_full_fragment(link: SlowLink, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_progress_is_noticed_within_a_full_fragment(link, monkeypatch):
     monkeypatch.setattr(link.far, "_writable_bytes", lambda: 65_000)
     assert await link.near.get(60_000) == 60_000
 
 
-async def test_a_response_may_wait_behind_data_in_the_buffers_of_the_peer(link: SlowLink) -> None:
+async def test_a_response_may_wait_behind_data_in_the_buffers_of_the_peer(link):
     link.down.buffer_bytes = 300_000
     for _ in range(500):
         link.far.send_gossip(Kind.GOSSIP, bytes(500), lane="action")
@@ -144,19 +142,19 @@ async def test_a_response_may_wait_behind_data_in_the_buffers_of_the_peer(link: 
 
 
 @pytest.mark.slow
-async def test_a_response_may_wait_behind_other_responses(link: SlowLink) -> None:
+async def test_a_response_may_wait_behind_other_responses(link):
     sizes = [100_000, 110_000, 120_000]
     assert await asyncio.gather(*map(link.near.get, sizes)) == sizes
 
 
 @pytest.mark.parametrize("size", [0, 400, 5000])
-async def test_chatter_does_not_keep_an_unanswered_request_alive(link: SlowLink, size: int) -> None:
+async def test_chatter_does_not_keep_an_unanswered_request_alive(link, size):
     for end in (link.near, link.far):
         link.every(0.5, lambda end=end: end.send_gossip(Kind.GOSSIP, bytes(size), lane="vote"))
     assert TIMEOUT <= await seconds_until_timeout(link.near, "never") < 3 * TIMEOUT
 
 
-async def test_a_trickled_response_times_out(link: SlowLink) -> None:
+async def test_a_trickled_response_times_out(link):
     header = (60_000).to_bytes(4, "big") + bytes([Kind.VALUE]) + (2).to_bytes(8, "big")
     link.down.deliver = lambda _: None
     link.near.data_received(header)
@@ -165,19 +163,19 @@ async def test_a_trickled_response_times_out(link: SlowLink) -> None:
     assert link.near._reader.partial_response_bytes(2) > 0
 
 
-def test_a_peer_that_chatters_and_ignores_pings_cannot_hold_a_request_for_ever() -> None:
+def test_a_peer_that_chatters_and_ignores_pings_cannot_hold_a_request_for_ever():
     limit = SilenceLimit(4)
     verdicts = [limit.check(Progress(received_bytes=second * 100 * MIN_BYTES_PER_SECOND)) for second in range(1, 20)]
     assert verdicts.count(Verdict.PING) == 1
     assert verdicts[-1] is Verdict.FAIL
 
 
-async def test_a_transfer_that_stalls_times_out(link: SlowLink) -> None:
+async def test_a_transfer_that_stalls_times_out(link):
     asyncio.get_running_loop().call_later(10, link.down.__setattr__, "deliver", lambda _: None)
     assert 10 < await seconds_until_timeout(link.near, "get", b"300000") < 10 + 2 * TIMEOUT
 
 
-async def test_a_proposal_and_a_response_overtake_a_backlog_of_small_actions(link: SlowLink) -> None:
+async def test_a_proposal_and_a_response_overtake_a_backlog_of_small_actions(link):
     for _ in range(2000):
         link.far.send_gossip(Kind.GOSSIP, bytes(300), lane="action")
     link.far.send_gossip(Kind.GOSSIP, bytes(50_000), lane="proposal", is_urgent=True)
@@ -186,7 +184,7 @@ async def test_a_proposal_and_a_response_overtake_a_backlog_of_small_actions(lin
     assert 0 < link.near.heard.count(bytes(300)) < 250
 
 
-async def test_a_repetition_is_sent_only_after_the_original_has_arrived(link: SlowLink) -> None:
+async def test_a_repetition_is_sent_only_after_the_original_has_arrived(link):
     body = bytes(50_000)
     while not link.near.heard:
         assert link.far.send_gossip(Kind.GOSSIP, body, lane="action", identity=1)
@@ -199,7 +197,7 @@ async def test_a_repetition_is_sent_only_after_the_original_has_arrived(link: Sl
     assert link.far._gossip_ends == link.far._queued_identities == {}
 
 
-async def test_the_response_to_a_canceled_request_is_cut_short(link: SlowLink) -> None:
+async def test_the_response_to_a_canceled_request_is_cut_short(link):
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(asyncio.gather(link.near.get(10**6), link.near.get(2 * 10**6)), 3)
     await asyncio.sleep(10)
@@ -208,7 +206,7 @@ async def test_the_response_to_a_canceled_request_is_cut_short(link: SlowLink) -
     assert await link.near.get(10) == 10
 
 
-async def test_a_canceled_request_is_never_served_in_part(link: SlowLink) -> None:
+async def test_a_canceled_request_is_never_served_in_part(link):
     uploads = [link.near.request("put", bytes(size), timeout=TIMEOUT) for size in (100_000, 200_000)]
     with pytest.raises(TimeoutError):
         await asyncio.wait_for(asyncio.gather(*uploads), 1)
@@ -218,7 +216,7 @@ async def test_a_canceled_request_is_never_served_in_part(link: SlowLink) -> Non
     assert not link.far.link().is_receiving
 
 
-async def test_the_round_trip_follows_a_busy_link_and_grows_while_a_ping_is_unanswered(link: SlowLink) -> None:
+async def test_the_round_trip_follows_a_busy_link_and_grows_while_a_ping_is_unanswered(link):
     link.every(0.5, lambda: link.far.send_gossip(Kind.GOSSIP, b"vote", lane="vote"))
     assert link.near.link().round_trip_ms == pytest.approx(200, abs=20)
     link.up.delay = 1.0
@@ -229,7 +227,7 @@ async def test_the_round_trip_follows_a_busy_link_and_grows_while_a_ping_is_unan
     assert link.near.link().round_trip_ms > 5000
 
 
-async def test_a_long_link_survives_a_silence_that_closes_a_short_one(link: SlowLink) -> None:
+async def test_a_long_link_survives_a_silence_that_closes_a_short_one(link):
     link.up.delay = link.down.delay = 1.5
     await asyncio.sleep(10)
     link.down.deliver = lambda _: None
@@ -240,5 +238,5 @@ async def test_a_long_link_survives_a_silence_that_closes_a_short_one(link: Slow
 
 
 @pytest.mark.parametrize(("mbit", "limit"), [(0.1, 1400), (1, 4096), (20, 65_536), (100, 262_144), (10**5, 262_144)])
-def test_the_unsent_data_of_a_socket_follows_the_rate(mbit: float, limit: int) -> None:
+def test_the_unsent_data_of_a_socket_follows_the_rate(mbit, limit):
     assert unsent_limit(mbit * 125_000) == limit

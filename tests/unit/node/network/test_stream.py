@@ -1,7 +1,5 @@
 """Keepalive pings and timeouts on a stream."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest

@@ -1,7 +1,5 @@
 """The keys of an issuer are refreshed, kept through an outage, and fetched within limits."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 import json

@@ -1,7 +1,5 @@
 """Player tokens are accepted only with the right signature and claims. Real issuers are in tests/integration."""
 
-from __future__ import annotations
-
 import base64
 import dataclasses
 import hmac

@@ -1,7 +1,5 @@
 """The audit log stays a valid hash chain, and never stops the node, despite full disks, power cuts and tampering."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 import re
@@ -11,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.membership.audit import APPLIED, REFUSED, AuditChain
 from agentworld_node.storage import audit_log
@@ -48,7 +45,7 @@ async def writing(log: AuditLog) -> AsyncIterator[None]:
     log.close()
 
 
-async def test_entries_are_served_once_durable_and_the_log_continues_after_a_restart(tmp_path: Path) -> None:
+async def test_entries_are_served_once_durable_and_the_log_continues_after_a_restart(tmp_path):
     log = opened(tmp_path)
     fill(log, range(3))
     assert (log.last_sequence, entries(log)) == (0, [])
@@ -61,7 +58,7 @@ async def test_entries_are_served_once_durable_and_the_log_continues_after_a_res
     assert [json.loads(line)["sequence"] for line in again.lines(3, 1)] == [4]
 
 
-def test_an_outcome_is_logged_only_when_it_changes(tmp_path: Path) -> None:
+def test_an_outcome_is_logged_only_when_it_changes(tmp_path):
     log = opened(tmp_path)
     for state in ("in_sync", "in_sync", "diverged", "diverged", "in_sync"):
         log.add("comparison", {"member": "v1"}, state)
@@ -69,7 +66,7 @@ def test_an_outcome_is_logged_only_when_it_changes(tmp_path: Path) -> None:
     assert [entry["outcome"] for entry in entries(log)] == ["in_sync", "diverged", "in_sync"]
 
 
-def test_a_refusal_is_logged_again_only_for_a_new_reason_even_after_a_restart(tmp_path: Path) -> None:
+def test_a_refusal_is_logged_again_only_for_a_new_reason_even_after_a_restart(tmp_path):
     about = {"epoch": 2, "hash": "a" * 64}
     for reason in ("unsigned: has 0 of 1", "unsigned: has 0 of 2", "key_revoked: is by k1", "key_revoked: is by k2"):
         log = opened(tmp_path)
@@ -78,9 +75,7 @@ def test_a_refusal_is_logged_again_only_for_a_new_reason_even_after_a_restart(tm
     assert [entry["reason"] for entry in entries(log)] == ["unsigned: has 0 of 1", "key_revoked: is by k1"]
 
 
-def test_refusals_are_rate_limited_and_skipped_entries_are_counted(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_refusals_are_rate_limited_and_skipped_entries_are_counted(tmp_path, monkeypatch):
     now = 10**12
     monkeypatch.setattr(audit_log, "unix_ms", lambda: now)
     monkeypatch.setattr(audit_log, "BURST", 10)
@@ -94,9 +89,7 @@ def test_refusals_are_rate_limited_and_skipped_entries_are_counted(
     assert [entry["left_out"] for entry in entries(log)][-4:] == [990, 0, 0, 0]
 
 
-def test_the_oldest_entries_are_deleted_and_the_rest_stays_a_valid_chain(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_oldest_entries_are_deleted_and_the_rest_stays_a_valid_chain(tmp_path, monkeypatch):
     monkeypatch.setattr(audit_log, "MAX_BYTES", 8_000)
     log = opened(tmp_path)
     for number in range(100):
@@ -110,9 +103,7 @@ def test_the_oldest_entries_are_deleted_and_the_rest_stays_a_valid_chain(
     assert entries(log, after=98) == kept[-2:]
 
 
-def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(
-    tmp_path: Path, text_snapshot: SnapshotAssertion
-) -> None:
+def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(tmp_path, text_snapshot):
     log = opened(tmp_path)
     fill(log, range(3))
     log.close()
@@ -126,7 +117,7 @@ def test_a_torn_last_line_is_truncated_and_the_truncation_is_logged(
     assert entries(opened(tmp_path)) == entries(again)
 
 
-def test_a_tampered_log_is_set_aside_and_the_tampering_is_logged(tmp_path: Path) -> None:
+def test_a_tampered_log_is_set_aside_and_the_tampering_is_logged(tmp_path):
     log = opened(tmp_path)
     fill(log, range(5))
     log.close()
@@ -138,7 +129,7 @@ def test_a_tampered_log_is_set_aside_and_the_tampering_is_logged(tmp_path: Path)
     assert (tmp_path / f"{AUDIT}.damaged-1").read_bytes() == changed
 
 
-async def test_a_full_disk_delays_entries_and_loses_none(tmp_path: Path) -> None:
+async def test_a_full_disk_delays_entries_and_loses_none(tmp_path):
     disk = CrashDisk(tmp_path)
     log = opened(tmp_path, disk)
     async with writing(log):
@@ -154,9 +145,7 @@ async def test_a_full_disk_delays_entries_and_loses_none(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("seed", few_of(range(40), 4, 10))
-def test_a_power_cut_at_any_moment_loses_nothing_that_was_served(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, seed: int
-) -> None:
+def test_a_power_cut_at_any_moment_loses_nothing_that_was_served(tmp_path, monkeypatch, seed):
     monkeypatch.setattr(audit_log, "MAX_BYTES", 4_000)
     disk = CrashDisk(tmp_path, seed=seed)
     served: dict[int, str] = {}

@@ -1,7 +1,5 @@
 """Checkpoints of the world database avoid SQLite's WAL-reset bug, and are as durable as commits."""
 
-from __future__ import annotations
-
 import contextlib
 import sqlite3
 import threading
@@ -52,12 +50,12 @@ def world(spy: Spy, tmp_path: Path):
         yield opened
 
 
-def test_all_connections_have_the_same_settings(world: WorldFile, spy: Spy) -> None:
+def test_all_connections_have_the_same_settings(world, spy):
     world.checkpoint()
     assert spy.settings == {settings_of(world._connection)} == {settings_of(world._reader)}
 
 
-def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world: WorldFile, spy: Spy) -> None:
+def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world, spy):
     world.checkpoint()
     world.put([b"one"])  # already stored, so no page is written
     world.checkpoint()
@@ -67,9 +65,7 @@ def test_no_checkpoint_runs_unless_a_page_was_written_since_the_last(world: Worl
     assert spy.modes == ["PASSIVE", "RESTART"] * 2
 
 
-def test_a_checkpoint_blocked_by_a_reader_is_retried_in_restart_mode(
-    world: WorldFile, spy: Spy, tmp_path: Path
-) -> None:
+def test_a_checkpoint_blocked_by_a_reader_is_retried_in_restart_mode(world, spy, tmp_path):
     with contextlib.closing(WorldFile.open_read_only(tmp_path / "world.sqlite")) as reader:
         reader.begin_read()
         world.checkpoint()
@@ -80,7 +76,7 @@ def test_a_checkpoint_blocked_by_a_reader_is_retried_in_restart_mode(
     assert written_log(tmp_path / "world.sqlite-wal")[0] != salt
 
 
-def test_checkpoints_do_not_overlap(world: WorldFile, spy: Spy) -> None:
+def test_checkpoints_do_not_overlap(world, spy):
     has_started, may_continue = threading.Event(), threading.Event()
     spy.on_checkpoint = lambda: (has_started.set(), may_continue.wait(60))
     with ThreadPoolExecutor() as threads:

@@ -1,7 +1,5 @@
 """The world database keeps its write-ahead log small, and returns free pages to the file system."""
 
-from __future__ import annotations
-
 import random
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
@@ -23,7 +21,7 @@ def world(tmp_path: Path):
         yield opened
 
 
-def test_shrink_releases_the_requested_number_of_pages(world: WorldFile) -> None:
+def test_shrink_releases_the_requested_number_of_pages(world):
     stored = world.put(random.randbytes(10 * PAGE) for _ in range(20))
     world.delete(stored)
     before = world._pages()[0]
@@ -31,7 +29,7 @@ def test_shrink_releases_the_requested_number_of_pages(world: WorldFile) -> None
     assert world._pages()[0] <= before - 100
 
 
-def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(world: WorldFile, tmp_path: Path) -> None:
+def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(world, tmp_path):
     log = tmp_path / "world.sqlite-wal"
     before, _ = written_log(log)
     with ThreadPoolExecutor() as threads:
@@ -44,16 +42,14 @@ def test_a_checkpoint_resets_the_write_ahead_log_despite_a_concurrent_writer(wor
     assert written_log(log)[0] != before
 
 
-def test_deletions_count_toward_the_uncheckpointed_bytes(world: WorldFile, tmp_path: Path) -> None:
+def test_deletions_count_toward_the_uncheckpointed_bytes(world, tmp_path):
     stored = world.put(random.randbytes(100) for _ in range(20_000))
     world.checkpoint()
     world.delete(random.sample(stored, 500))
     assert world.uncheckpointed_bytes >= written_log(tmp_path / "world.sqlite-wal")[1] / 2
 
 
-def test_the_reserve_is_kept_free_of_the_pages_that_the_next_checkpoint_copies(
-    world: WorldFile, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_reserve_is_kept_free_of_the_pages_that_the_next_checkpoint_copies(world, monkeypatch):
     files = FileSystem()
     monkeypatch.setattr(files, "volume", lambda _path: Volume(size=100 * 2**30, free=MAX_RESERVE_BYTES + 50 * PAGE))
     space = DiskSpace(world, Mock(), files)

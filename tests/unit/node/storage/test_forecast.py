@@ -1,7 +1,5 @@
 """The forecast of the time until a volume is full."""
 
-from __future__ import annotations
-
 from collections.abc import Sequence
 from typing import Self
 
@@ -31,37 +29,37 @@ class Growth:
         return round(forecast(self.periods, self.now, **options).seconds_left / DAY, 1)
 
 
-def test_the_forecast_is_unknown_without_samples_or_without_a_size() -> None:
+def test_the_forecast_is_unknown_without_samples_or_without_a_size():
     growth = Growth()
     assert forecast(growth.periods, growth.now) is None
     assert forecast(growth.run(5).periods, growth.now._replace(room=None)) is None
 
 
-def test_the_nearer_of_the_volume_and_the_size_limit_counts() -> None:
+def test_the_nearer_of_the_volume_and_the_size_limit_counts():
     growth = Growth().run(2)
     assert [growth.days(max_bytes=10**9 + days * DAY * RATE) for days in (3, 30)] == [3, 10]
 
 
-def test_a_new_load_shows_within_an_hour_and_is_remembered_for_a_day() -> None:
+def test_a_new_load_shows_within_an_hour_and_is_remembered_for_a_day():
     growth = Growth().run(MAX_PERIODS, 0)
     assert [growth.days(), growth.run(60, 24 * RATE).days(), growth.run(600, 0).days()] == [365, 0.4, 9]
     assert len(growth.periods) == MAX_PERIODS
 
 
-def test_backfill_does_not_count() -> None:
+def test_backfill_does_not_count():
     assert Growth().run(2).run(1, 1440 * RATE, pruned=-1000).days() == 9
 
 
-def test_pruning_ends_the_growth_if_the_retained_blocks_fit() -> None:
+def test_pruning_ends_the_growth_if_the_retained_blocks_fit():
     growth = Growth().run(2)
     assert (growth.days(retained_blocks=3000), growth.days(retained_blocks=20 * DAY)) == (365, 10)
 
 
-def test_pruning_a_long_history_does_not_hide_later_growth() -> None:
+def test_pruning_a_long_history_does_not_hide_later_growth():
     assert Growth().run(1, -1440 * RATE, pruned=1000).run(1).days() == 22
 
 
-def test_other_users_of_the_volume_count_unless_they_write_only_once() -> None:
+def test_other_users_of_the_volume_count_unless_they_write_only_once():
     assert Growth().run(2, others=3 * RATE).days(nodes=4) == 2.5
     assert Growth().run(60, 0, others=RATE).days() == 10
     assert Growth().run(60, 0).run(1, 0, others=5000 * RATE).days() == 365
@@ -78,7 +76,7 @@ def test_other_users_of_the_volume_count_unless_they_write_only_once() -> None:
         (HOUR, 600, False, True),
     ],
 )
-def test_the_alert_looks_a_week_ahead_after_an_hour(left: int, measured: int, is_open: bool, alerts: bool) -> None:
+def test_the_alert_looks_a_week_ahead_after_an_hour(left, measured, is_open, alerts):
     assert Forecast(left, measured, is_size_limit=False).needs_alert(is_open=is_open) == alerts
 
 
@@ -92,5 +90,5 @@ def test_the_alert_looks_a_week_ahead_after_an_hour(left: int, measured: int, is
         ([MAX_SECONDS], "more than a year"),
     ],
 )
-def test_a_node_without_a_forecast_never_makes_a_world_look_healthy(forecasts: list[int | None], text: str) -> None:
+def test_a_node_without_a_forecast_never_makes_a_world_look_healthy(forecasts, text):
     assert text in describe_time_left(shortest_time_left(forecasts))

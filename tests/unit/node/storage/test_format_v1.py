@@ -1,7 +1,5 @@
 """Format 1 data directories are read as their releases read them, and disk damage loses only the affected records."""
 
-from __future__ import annotations
-
 import contextlib
 import errno
 import os
@@ -43,7 +41,7 @@ def flip(path: Path, offset: int) -> None:
     path.write_bytes(data)
 
 
-def test_all_records_are_read_in_order(folder: Path) -> None:
+def test_all_records_are_read_in_order(folder):
     found = records(folder)
     assert len(format_v1.segments(folder, format_v1.LOG)) > 2
     assert [record.sequence for record in found] == list(range(1, len(found) + 1))
@@ -59,9 +57,7 @@ def test_all_records_are_read_in_order(folder: Path) -> None:
 
 
 @pytest.mark.parametrize("window", [512, 4096, 10_000])
-def test_the_read_window_size_does_not_change_the_result(
-    folder: Path, window: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_read_window_size_does_not_change_the_result(folder, window, monkeypatch):
     flip(format_v1.segments(folder, format_v1.LOG)[0], 3000)
     flip(format_v1.blob_locations(folder)[0], 70)
     expected = records(folder), blobs(folder)
@@ -70,7 +66,7 @@ def test_the_read_window_size_does_not_change_the_result(
 
 
 @pytest.mark.parametrize("offset", [0, 9, 20, 59, 61, 70, 100, 200, 3000])
-def test_a_flipped_bit_loses_only_the_record_that_contains_it(folder: Path, offset: int) -> None:
+def test_a_flipped_bit_loses_only_the_record_that_contains_it(folder, offset):
     log, pack = format_v1.segments(folder, format_v1.LOG)[1], format_v1.blob_locations(folder)[0]
     logged, stored = records(folder), blobs(folder)
     flip(log, offset)
@@ -82,7 +78,7 @@ def test_a_flipped_bit_loses_only_the_record_that_contains_it(folder: Path, offs
         assert len(lost) == 1 or offset < 60
 
 
-def test_a_torn_last_record_is_skipped(folder: Path) -> None:
+def test_a_torn_last_record_is_skipped(folder):
     last = format_v1.segments(folder, format_v1.LOG)[-1]
     before = records(folder)
     os.truncate(last, last.stat().st_size - 1)
@@ -91,7 +87,7 @@ def test_a_torn_last_record_is_skipped(folder: Path) -> None:
     assert records(folder) == [record for record in before if record.sequence < int(last.stem)]
 
 
-def test_an_unreadable_sector_loses_only_some_records(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_unreadable_sector_loses_only_some_records(folder, monkeypatch):
     before, read = records(folder), os.pread
 
     def refuse(descriptor: int, length: int, offset: int) -> bytes:
@@ -105,7 +101,7 @@ def test_an_unreadable_sector_loses_only_some_records(folder: Path, monkeypatch:
     assert len(after) > len(before) / 4
 
 
-def test_other_disk_errors_are_raised_and_not_treated_as_damage(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_other_disk_errors_are_raised_and_not_treated_as_damage(folder, monkeypatch):
     def refuse(*_: object) -> bytes:
         raise OSError(errno.ENXIO, os.strerror(errno.ENXIO))
 
@@ -114,7 +110,7 @@ def test_other_disk_errors_are_raised_and_not_treated_as_damage(folder: Path, mo
         records(folder)
 
 
-def test_an_interrupted_pin_transaction_is_rolled_back_without_changing_files(folder: Path, tmp_path: Path) -> None:
+def test_an_interrupted_pin_transaction_is_rolled_back_without_changing_files(folder, tmp_path):
     pins, query = folder / "pins.sqlite", "SELECT key(hash), note FROM pins"
     before = list(format_v1.rows(pins, query))
     with contextlib.closing(sqlite3.connect(pins)) as connection:
@@ -129,7 +125,7 @@ def test_an_interrupted_pin_transaction_is_rolled_back_without_changing_files(fo
     assert files_below(interrupted) == files
 
 
-def test_the_guard_replaces_the_old_files_with_a_header_that_earlier_releases_refuse(folder: Path) -> None:
+def test_the_guard_replaces_the_old_files_with_a_header_that_earlier_releases_refuse(folder):
     (folder / WORLD_DB).touch()
     format_v1.install_guard(folder, files=LOCAL_FILES)
     header = folder / "log" / "00000000000000000001.wal"
@@ -143,9 +139,7 @@ def test_the_guard_replaces_the_old_files_with_a_header_that_earlier_releases_re
     assert header.stat().st_mtime_ns == written
 
 
-def test_a_directory_needs_migration_while_only_the_format_1_files_have_data(
-    tmp_path: Path, kept: dict[str, Path]
-) -> None:
+def test_a_directory_needs_migration_while_only_the_format_1_files_have_data(tmp_path, kept):
     assert all(format_v1.needs_migration(folder) for folder in kept.values())
     assert not format_v1.needs_migration(tmp_path)
     format_v1.install_guard(tmp_path, files=LOCAL_FILES)

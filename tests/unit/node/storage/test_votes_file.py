@@ -1,7 +1,5 @@
 """The vote database either keeps every message that a validator has signed, or detects the loss."""
 
-from __future__ import annotations
-
 import shutil
 from pathlib import Path
 
@@ -24,13 +22,13 @@ def killed(tmp_path: Path) -> Path:
     return tmp_path / "killed.sqlite"
 
 
-def test_votes_survive_a_kill(killed: Path) -> None:
+def test_votes_survive_a_kill(killed):
     check_wal(killed)
     with VotesFile(killed) as votes:
         assert votes.above(6) == VOTES[6:]
 
 
-def test_damage_before_later_votes_in_the_write_ahead_log_is_detected(killed: Path) -> None:
+def test_damage_before_later_votes_in_the_write_ahead_log_is_detected(killed):
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     at = data.index(VOTES[3].message)
@@ -39,7 +37,7 @@ def test_damage_before_later_votes_in_the_write_ahead_log_is_detected(killed: Pa
         check_wal(killed)
 
 
-def test_a_torn_last_vote_is_dropped_without_an_error(killed: Path) -> None:
+def test_a_torn_last_vote_is_dropped_without_an_error(killed):
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     at = data.index(VOTES[7].message)
@@ -49,14 +47,14 @@ def test_a_torn_last_vote_is_dropped_without_an_error(killed: Path) -> None:
         assert votes.highest == 7
 
 
-def test_stale_frames_after_a_log_reset_are_not_damage(killed: Path) -> None:
+def test_stale_frames_after_a_log_reset_are_not_damage(killed):
     with VotesFile(killed) as votes:
         votes._rows("PRAGMA wal_checkpoint(RESTART)")
         votes.put(SignedMessage(9, VOTE, b"new"))
         check_wal(killed)
 
 
-def test_a_log_truncated_in_its_last_write_is_not_damage(killed: Path) -> None:
+def test_a_log_truncated_in_its_last_write_is_not_damage(killed):
     log = killed.with_name("killed.sqlite-wal")
     data = log.read_bytes()
     for length in (0, 7, 31, 32, 40, 56, 4096, *range(len(data) - 4200, len(data), 97)):

@@ -1,11 +1,8 @@
 """The world database returns blobs unchanged, and frees their space when they are deleted."""
 
-from __future__ import annotations
-
 import random
 import sqlite3
 import threading
-from pathlib import Path
 
 import pytest
 
@@ -15,7 +12,7 @@ from agentworld_node.storage.errors import BlobNotFound
 from agentworld_node.storage.world_file import BlobRef, BlockRow, Pin, WorldFile
 
 
-def test_put_and_get_all_keep_the_order_of_blobs_including_duplicates(tmp_path: Path) -> None:
+def test_put_and_get_all_keep_the_order_of_blobs_including_duplicates(tmp_path):
     items = [b"one" * 100, b"", b"one" * 100, b"two"]
     with WorldFile(tmp_path / "world.sqlite") as world:
         for together in (True, False):
@@ -23,7 +20,7 @@ def test_put_and_get_all_keep_the_order_of_blobs_including_duplicates(tmp_path: 
         assert world.get_all(world.put(items)) == items
 
 
-def test_shared_content_is_freed_when_its_last_blob_is_deleted(tmp_path: Path) -> None:
+def test_shared_content_is_freed_when_its_last_blob_is_deleted(tmp_path):
     items = [random.randbytes(50_000) for _ in range(40)]
     with WorldFile(tmp_path / "world.sqlite") as world:
         before = world.used_bytes
@@ -36,7 +33,7 @@ def test_shared_content_is_freed_when_its_last_blob_is_deleted(tmp_path: Path) -
             world.get(names[0])
 
 
-def test_a_pinned_blob_is_not_deleted(tmp_path: Path) -> None:
+def test_a_pinned_blob_is_not_deleted(tmp_path):
     with WorldFile(tmp_path / "world.sqlite") as world:
         kept, gone = world.put([b"kept", b"gone"], together=True)
         world.pin(Pin(kept, "blob", 0, "", 0), [BlobRef(kept, "blob", 0)])
@@ -48,7 +45,7 @@ def test_a_pinned_blob_is_not_deleted(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("count", [0, 1, 31, 32, 33, 100])
 @pytest.mark.parametrize("distinct", [40, 10**9])
-def test_an_action_is_located_at_its_first_receipt_or_its_success(tmp_path: Path, count: int, distinct: int) -> None:
+def test_an_action_is_located_at_its_first_receipt_or_its_success(tmp_path, count, distinct):
     rng, expected = random.Random(count), {}
     with WorldFile(tmp_path / "world.sqlite") as world:
         for height in (2, 3, 1):
@@ -63,7 +60,7 @@ def test_an_action_is_located_at_its_first_receipt_or_its_success(tmp_path: Path
             assert world.locate_actions(expected) == expected
 
 
-def test_closing_waits_for_a_checkpoint_in_another_thread(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_closing_waits_for_a_checkpoint_in_another_thread(tmp_path, monkeypatch):
     world, files_after_close = WorldFile(tmp_path / "world.sqlite"), []
     world.put([b"data"])
     connect = world._connect

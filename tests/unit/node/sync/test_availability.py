@@ -1,7 +1,5 @@
 """A gateway without a quorum serves reads, reports the stall, and asks its clients to submit their actions again."""
 
-from __future__ import annotations
-
 import asyncio
 import json
 from collections.abc import AsyncIterator
@@ -59,7 +57,7 @@ async def wait_for_outage(running: RunningNode, *, stays_ready: bool = True) -> 
     await eventually(has_outage, seconds=60, what="the outage")
 
 
-async def test_a_gateway_serves_reads_and_reports_the_stall_of_an_idle_world(four: MemoryWorld) -> None:
+async def test_a_gateway_serves_reads_and_reports_the_stall_of_an_idle_world(four):
     gateway, leaked = four.nodes["g0"], signer("v3").key_id
     await four.nodes["v0"].node.membership.submit_revocation(revocation(leaked), force=True)
     await eventually(lambda: leaked in gateway.node.ledger.revocations)
@@ -79,14 +77,14 @@ async def test_a_gateway_serves_reads_and_reports_the_stall_of_an_idle_world(fou
     assert (await get(four.nodes["v0"].url, "/readyz"))[0] == 503, "a rolling update must not go on"
 
 
-async def test_an_open_stream_leaves_a_validator_that_is_cut_off(four: MemoryWorld) -> None:
+async def test_an_open_stream_leaves_a_validator_that_is_cut_off(four):
     four.hub.partition([peer_id("v3")], [peer_id(name) for name in ("v0", "v1", "v2", "g0")])
     async with GatewayClient(f"{four.nodes['v3'].url},{four.nodes['g0'].url}") as client, asyncio.timeout(120):
         await four.commit("g0", registrations(1)[1])
         assert [block["height"] async for block in client.events(1, to=2)] == [1, 2]
 
 
-async def test_reads_leave_a_stalled_gateway_but_no_action_overtakes_one_that_waits_there(single: MemoryWorld) -> None:
+async def test_reads_leave_a_stalled_gateway_but_no_action_overtakes_one_that_waits_there(single):
     (agent,), (registration,) = registrations(1)
     await single.commit("g0", [registration])
     single.hub.partition([peer_id("g0")], [peer_id("v0"), peer_id("g1")])
@@ -99,14 +97,14 @@ async def test_reads_leave_a_stalled_gateway_but_no_action_overtakes_one_that_wa
         assert result["error"]["code"] == "not_available"
 
 
-async def test_an_action_that_a_gateway_accepted_before_its_stall_is_resent_to_another(single: MemoryWorld) -> None:
+async def test_an_action_that_a_gateway_accepted_before_its_stall_is_resent_to_another(single):
     single.hub.partition([peer_id("g0")], [peer_id("v0"), peer_id("g1")])
     async with GatewayClient(f"{single.nodes['g0'].url},{single.nodes['g1'].url}", patience=120) as client:
         actions = registrations(1)[1]
         assert [(await client.submit(actions, wait=True))[0]["status"] for _ in range(2)] == ["pooled", "committed"]
 
 
-async def test_an_observer_stays_ready_and_reports_the_stall(four: MemoryWorld) -> None:
+async def test_an_observer_stays_ready_and_reports_the_stall(four):
     (observer,) = await four.start("g1", roles=("observer",))
     await eventually(lambda: observer.node.revocations_synced.is_set() and observer.node.health.not_serving() is None)
     for name in FOUR:
@@ -115,7 +113,7 @@ async def test_an_observer_stays_ready_and_reports_the_stall(four: MemoryWorld) 
     assert observer.node.progress.verdict().stalled
 
 
-async def test_refused_actions_are_committed_once_and_in_order_after_the_outage(single: MemoryWorld) -> None:
+async def test_refused_actions_are_committed_once_and_in_order_after_the_outage(single):
     gateway = single.nodes["g0"]
     (agent,), (registration,) = registrations(1)
     await single.commit("g0", [registration])
@@ -141,7 +139,7 @@ async def test_refused_actions_are_committed_once_and_in_order_after_the_outage(
     assert await get(gateway.url, "/readyz") == (200, "ok\n")
 
 
-async def test_a_refusal_closes_the_connection_unless_an_earlier_action_waits_there(single: MemoryWorld) -> None:
+async def test_a_refusal_closes_the_connection_unless_an_earlier_action_waits_there(single):
     gateway = single.nodes["g0"]
     (waiting, _), (pooled, other) = registrations(2)
     await single.nodes["v0"].stop()
@@ -156,7 +154,7 @@ async def test_a_refusal_closes_the_connection_unless_an_earlier_action_waits_th
                 assert ("reason" in (await response.json())["error"]) is may_move
 
 
-async def test_a_gateway_that_restarts_in_an_outage_serves_the_blocks_on_its_disk(single: MemoryWorld) -> None:
+async def test_a_gateway_that_restarts_in_an_outage_serves_the_blocks_on_its_disk(single):
     for running in single.nodes.values():
         await running.stop()
     (gateway,) = await single.start("g0")
@@ -165,7 +163,7 @@ async def test_a_gateway_that_restarts_in_an_outage_serves_the_blocks_on_its_dis
     assert (await get(gateway.url, "/readyz"))[0] == 200
 
 
-async def test_a_new_gateway_in_an_outage_is_ready_only_with_the_blocks_of_a_peer(four: MemoryWorld) -> None:
+async def test_a_new_gateway_in_an_outage_is_ready_only_with_the_blocks_of_a_peer(four):
     await four.nodes["v2"].stop()
     await four.nodes["v3"].stop()
     four.hub.partition([peer_id(name) for name in ("v0", "v1", "g0")])
@@ -177,9 +175,7 @@ async def test_a_new_gateway_in_an_outage_is_ready_only_with_the_blocks_of_a_pee
     assert (gateway.node.health.not_serving(), gateway.height) == (None, 1)
 
 
-async def test_clients_leave_a_gateway_that_is_cut_off_and_the_control_plane_makes_it_unready(
-    single: MemoryWorld,
-) -> None:
+async def test_clients_leave_a_gateway_that_is_cut_off_and_the_control_plane_makes_it_unready(single):
     gateway = single.nodes["g0"]
     single.hub.partition([peer_id("v0"), peer_id("g1")])
     await wait_for_outage(gateway)
@@ -191,9 +187,7 @@ async def test_clients_leave_a_gateway_that_is_cut_off_and_the_control_plane_mak
         assert gateway.node.health.not_serving() == reason
 
 
-async def test_a_gateway_that_hears_of_a_quorum_but_cannot_reach_it_becomes_unready(
-    four: MemoryWorld, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_gateway_that_hears_of_a_quorum_but_cannot_reach_it_becomes_unready(four, monkeypatch):
     gateway, is_linked = four.nodes["g0"], four.hub.linked
     broken = [{peer_id("g0"), peer_id(name)} for name in FOUR[1:]]
     monkeypatch.setattr(

@@ -1,16 +1,12 @@
 """A node that started from a snapshot backfills the earlier blocks from any peer, and verifies each of them."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import dataclasses
 from collections.abc import Callable
-from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.audit.verifier import Verifier
 from agentworld_client.errors import GatewayError
@@ -75,7 +71,7 @@ class HistoryPeer:
 
 
 @pytest.mark.parametrize(("most", "requests"), [(1, 8), (3, 3), (99, 1)])
-async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chain, most: int, requests: int) -> None:
+async def test_blocks_are_backfilled_down_to_block_1(tmp_path, chain, most, requests):
     async with rig(tmp_path, Chain(chain.genesis)) as it:
         await begin_at(it.ledger, chain, FIRST)
         peer = await HistoryPeer(chain, most=most).join(it, "peer-a")
@@ -89,7 +85,7 @@ async def test_blocks_are_backfilled_down_to_block_1(tmp_path: Path, chain: Chai
     assert check(tmp_path).is_intact
 
 
-async def test_a_node_with_the_recent_blocks_is_ready_before_the_backfill_finishes(it: Rig, chain: Chain) -> None:
+async def test_a_node_with_the_recent_blocks_is_ready_before_the_backfill_finishes(it, chain):
     await begin_at(it.ledger, chain, FIRST)
     await it.apply(*chain.bundles[FIRST:])
     asked = asyncio.Event()
@@ -120,9 +116,7 @@ def weak_certificate(bundle: BlockBundle) -> BlockBundle:
 
 
 @pytest.mark.parametrize("change", few_of([other_block, other_batch, weak_certificate]))
-async def test_tampered_blocks_are_refused_and_fetched_from_another_peer(
-    it: Rig, chain: Chain, change: Callable[[BlockBundle], BlockBundle]
-) -> None:
+async def test_tampered_blocks_are_refused_and_fetched_from_another_peer(it, chain, change):
     await begin_at(it.ledger, chain, FIRST)
     liar = await HistoryPeer(chain).join(it, "peer-a")
     liar.change = change
@@ -135,7 +129,7 @@ async def test_tampered_blocks_are_refused_and_fetched_from_another_peer(
     assert [it.ledger.bundle(height) for height in range(1, FIRST + 1)] == chain.bundles[:FIRST]
 
 
-async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld) -> None:
+async def test_a_new_storage_node_backfills_the_whole_history(alone):
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (joined,) = await alone.start("g0")
@@ -144,9 +138,7 @@ async def test_a_new_storage_node_backfills_the_whole_history(alone: MemoryWorld
     assert [joined.node.ledger.bundle(height) for height in range(1, 14)] == [first.bundle(at) for at in range(1, 14)]
 
 
-async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(alone, text_snapshot):
     await alone.start("v0")
     await grow(alone, "v0", 13)
     gateway = await join_late(alone)
@@ -177,9 +169,7 @@ async def test_a_gateway_proxies_requests_for_blocks_that_it_does_not_store(
             assert str(caught.value) == text_snapshot
 
 
-async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_its_receipt(alone, text_snapshot):
     """After a permanent error, the client would sign the action again, and act twice."""
     (first,) = await alone.start("v0")
     await grow(alone, "v0", 13)
@@ -192,7 +182,7 @@ async def test_an_old_action_gets_a_retryable_error_while_no_peer_can_look_up_it
     assert refused["error"]["message"].partition(":")[0] == text_snapshot
 
 
-async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_prune(alone: MemoryWorld) -> None:
+async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_prune(alone):
     """A node's own role can change before the membership directory does.
 
     Two such nodes could otherwise each prune a block because the other one still has it.
@@ -207,7 +197,7 @@ async def test_a_node_listed_as_a_storage_node_does_not_rely_on_its_peers_to_pru
         assert await asking.node.history.is_stored_elsewhere(1, 2) is sure
 
 
-async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_blocks(alone: MemoryWorld) -> None:
+async def test_a_gateway_started_from_a_snapshot_has_the_receipts_of_recent_blocks(alone):
     """A client may ask this gateway for a receipt that it was waiting for at another one."""
     await alone.start("v0")
     await grow(alone, "v0", 12)
@@ -233,7 +223,7 @@ async def grow_and_forget(alone: MemoryWorld, late: RunningNode, *, prefix: str)
         await alone.commit("v0", [someone.act("agent.move", {"to": [1, ledger.height]})])
 
 
-async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pending_actions(alone: MemoryWorld) -> None:
+async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pending_actions(alone):
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
     (late,) = await alone.start("g0", roles=("gateway",))
@@ -255,7 +245,7 @@ async def test_a_gateway_whose_next_block_is_pruned_resyncs_and_keeps_its_pendin
         assert (again.ok, again.code) == (False, "already_exists")
 
 
-async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path: Path) -> None:
+async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path):
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.write_genesis(make_genesis(("v0",), ALONE))
     async with memory_world(material, start=False) as world:
@@ -273,9 +263,7 @@ async def test_a_validator_whose_next_block_is_pruned_resyncs_and_votes(tmp_path
         await eventually(lambda: late.node.engine.height == first.height + 1 and late.node.engine.is_validator)
 
 
-async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
-    alone: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(alone, text_snapshot):
     await alone.start("v0", roles=("validator", "sequencer"), retain_snapshots=1)
     await grow(alone, "v0", 2)
     (late,) = await alone.start("g0")
@@ -287,7 +275,7 @@ async def test_a_storage_node_whose_next_block_is_pruned_reports_a_remedy(
     assert late.node.health.not_ready().partition(", ")[2] == text_snapshot  # the lag that precedes this varies
 
 
-async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone: MemoryWorld) -> None:
+async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone):
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
     (gateway,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -306,7 +294,7 @@ async def test_a_gateway_prunes_old_blocks_only_once_a_peer_can_serve_them(alone
         assert await client.block(3) == first.node.ledger.bundle(3)
 
 
-async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alone: MemoryWorld) -> None:
+async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alone):
     (first,) = await alone.start("v0")
     del first.network._server._handlers[GET_CONTENT]
     (observer,) = await alone.start("g0", roles=("observer",), retain_snapshots=1)
@@ -314,7 +302,7 @@ async def test_an_observer_prunes_old_blocks_even_if_no_peer_can_serve_them(alon
     assert observer.node.ledger.first_height > 1
 
 
-async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_discoverable(alone: MemoryWorld) -> None:
+async def test_a_validator_with_the_observer_role_keeps_the_only_copy_and_is_discoverable(alone):
     (first,) = await alone.start("v0", roles=("validator", "sequencer", "observer"), retain_snapshots=1)
     await grow(alone, "v0", 10, settles=True)
     assert first.node.ledger.first_height == 1

@@ -1,7 +1,5 @@
 """A running node fetches missing or corrupt blobs again from its peers."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -30,7 +28,7 @@ async def block(alone: MemoryWorld) -> WorldBlock:
     return block
 
 
-async def test_a_missing_blob_is_fetched_after_a_failed_read(alone: MemoryWorld, block: WorldBlock) -> None:
+async def test_a_missing_blob_is_fetched_after_a_failed_read(alone, block):
     node = alone.nodes["g0"].node
     ledger, expected = node.ledger, node.ledger.block_events(1)
     with pytest.raises(BlobNotFound):
@@ -49,9 +47,7 @@ async def test_a_missing_blob_is_fetched_after_a_failed_read(alone: MemoryWorld,
     assert ledger.block_events(1) == expected
 
 
-async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(
-    alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(alone, block, monkeypatch):
     ledger = alone.nodes["g0"].node.ledger
     blobs, get = ledger._world, ledger._world.get
     damaged = block.journal_ref
@@ -75,9 +71,7 @@ async def test_the_repair_of_a_corrupt_blob_is_retried_until_a_peer_has_it(
 
 
 @pytest.mark.quick
-async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_provider(
-    alone: MemoryWorld, block: WorldBlock, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_provider(alone, block, monkeypatch):
     monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
     lost = block.segments[0].content_hash
     ledgers = [one.node.ledger for one in alone.nodes.values()]
@@ -97,7 +91,7 @@ async def test_a_blob_that_no_connected_peer_has_is_fetched_from_a_discovered_pr
 
 
 @pytest.mark.parametrize("kept_snapshots", [0, 1])
-async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(alone: MemoryWorld, kept_snapshots: int) -> None:
+async def test_a_node_that_lost_its_blobs_recovers_them_from_peers(alone, kept_snapshots):
     """The node loses either all blobs, or all except those of one snapshot."""
     await alone.start()
     await grow(alone, "v0", 7)

@@ -1,7 +1,5 @@
 """Blobs of any size are fetched intact, even if peers lie, are missing them, stall or disconnect."""
 
-from __future__ import annotations
-
 import asyncio
 import random
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator
@@ -24,7 +22,7 @@ from agentworld_node.sync.peer_requests import PeerRequester
 from agentworld_util.clock import monotonic_ms
 from tests.memory_network import MemoryHub, MemoryNetwork
 from tests.unit.node.material import make_genesis, registrations
-from tests.unit.node.running import PATIENCE, MemoryWorld
+from tests.unit.node.running import PATIENCE
 from tests.unit.node.storage.damage import flip_blob
 from tests.waiting import eventually
 
@@ -79,7 +77,7 @@ def by_id(blobs: list[bytes]) -> dict[str, bytes]:
 
 
 class TestFetching:
-    async def test_downloads_are_spread_over_all_peers_without_duplicates(self, it: Peers) -> None:
+    async def test_downloads_are_spread_over_all_peers_without_duplicates(self, it):
         me = await it.add("me")
         blobs = [*CHUNKS[:50], LARGE, *CHUNKS[50:]]
         for name in "abc":
@@ -88,7 +86,7 @@ class TestFetching:
         assert len(it.answered) == 3
         assert sum(it.answered.values()) < 1.1 * sum(map(len, blobs)), "nothing is sent twice"
 
-    async def test_blobs_missing_on_one_peer_are_fetched_from_another(self, it: Peers) -> None:
+    async def test_blobs_missing_on_one_peer_are_fetched_from_another(self, it):
         me = await it.add("me")
         await it.add("a", *CHUNKS[::2])
         await it.add("b")
@@ -98,7 +96,7 @@ class TestFetching:
             await me.fetch(by_id([CHUNKS[0], b"nobody has this"]))
         assert await me.fetch([]) == {}
 
-    async def test_peers_without_the_protocol_raise_protocol_unavailable_or_are_skipped(self, it: Peers) -> None:
+    async def test_peers_without_the_protocol_raise_protocol_unavailable_or_are_skipped(self, it):
         me = await it.add("me")
         await it.add("old")
         del it.networks["old"]._server._handlers[GET_CONTENT]
@@ -107,7 +105,7 @@ class TestFetching:
         await it.add("new", *CHUNKS)
         assert await me.fetch(by_id(CHUNKS)) == by_id(CHUNKS)
 
-    async def test_a_node_serves_the_blobs_that_its_blocks_refer_to(self, alone: MemoryWorld) -> None:
+    async def test_a_node_serves_the_blobs_that_its_blocks_refer_to(self, alone):
         (node,) = await alone.start("v0")
         await alone.commit("v0", registrations(3)[1])
         block = node.node.ledger.block(1)
@@ -123,7 +121,7 @@ class TestFetching:
 
 
 class TestFaultyPeers:
-    async def test_only_the_peer_that_sent_wrong_bytes_is_banned(self, it: Peers) -> None:
+    async def test_only_the_peer_that_sent_wrong_bytes_is_banned(self, it):
         me = await it.add("me")
         blobs = [*CHUNKS, LARGE]
         for name in "abc":
@@ -133,7 +131,7 @@ class TestFaultyPeers:
         now = int(asyncio.get_running_loop().time() * 1000)
         assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "abc"] == [True, False, False]
 
-    async def test_only_the_peer_that_sent_a_wrong_piece_list_is_banned(self, it: Peers) -> None:
+    async def test_only_the_peer_that_sent_a_wrong_piece_list_is_banned(self, it):
         """The lying peer serves every piece on its list, while honest peers have none of them."""
         me = await it.add("me")
         other = LARGE[:-1] + b"!"
@@ -155,7 +153,7 @@ class TestFaultyPeers:
         now = int(asyncio.get_running_loop().time() * 1000)
         assert [me.requester.scores.is_banned(name, GET_CONTENT, now) for name in "ab"] == [True, False]
 
-    async def test_a_fetch_completes_although_peers_stall_or_disconnect(self, it: Peers) -> None:
+    async def test_a_fetch_completes_although_peers_stall_or_disconnect(self, it):
         me = await it.add("me")
         blobs = [*CHUNKS, LARGE]
         for name in "abc":
@@ -172,9 +170,7 @@ class TestFaultyPeers:
         await it.networks["b"].stop()
         assert await fetching == by_id(blobs)
 
-    async def test_a_stalled_peer_delays_only_the_pieces_requested_from_it(
-        self, it: Peers, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_stalled_peer_delays_only_the_pieces_requested_from_it(self, it, monkeypatch):
         # the delay before the request is hedged to another peer
         monkeypatch.setattr(peer_scores, "MIN_TIMEOUT_MS", 5_000)
         me = await it.add("me")
@@ -214,7 +210,7 @@ class TestStoring:
         yield made
         made.close()
 
-    async def test_available_blobs_are_stored_even_if_others_are_not_found(self, it: Peers, ledger: Ledger) -> None:
+    async def test_available_blobs_are_stored_even_if_others_are_not_found(self, it, ledger):
         me = await it.add("me")
         await it.add("a", *CHUNKS[:40], LARGE)
         await it.add("b", *CHUNKS[50:])
@@ -222,9 +218,7 @@ class TestStoring:
             await me.store(by_id([*CHUNKS, LARGE]), ledger)
         assert ledger.missing_or_corrupt(by_id([*CHUNKS, LARGE])) == list(by_id(CHUNKS[40:50]))
 
-    async def test_a_failing_peer_stops_the_download_and_blobs_already_received_are_kept(
-        self, it: Peers, ledger: Ledger
-    ) -> None:
+    async def test_a_failing_peer_stops_the_download_and_blobs_already_received_are_kept(self, it, ledger):
         me = await it.add("me")
         blobs = [number.to_bytes(2, "big") for number in range(5000)]
         await it.add("a", *blobs)
@@ -244,9 +238,7 @@ class TestStoring:
         assert len(ledger.missing_or_corrupt(by_id(blobs))) == 5000 - 8 * MAX_IDS
         assert asked == 8 + content_module.MAX_CONCURRENT_REQUESTS
 
-    async def test_blobs_are_stored_in_batches_of_bounded_size(
-        self, it: Peers, ledger: Ledger, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_blobs_are_stored_in_batches_of_bounded_size(self, it, ledger, monkeypatch):
         me = await it.add("me")
         blobs = [bytes([number]) * PIECE_BYTES for number in range(12)]
         await it.add("a", *blobs)
@@ -265,9 +257,7 @@ class TestStoring:
 
 
 class TestServing:
-    async def test_a_corrupt_blob_is_not_served_and_is_fetched_from_another_peer(
-        self, it: Peers, tmp_path: Path
-    ) -> None:
+    async def test_a_corrupt_blob_is_not_served_and_is_fetched_from_another_peer(self, it, tmp_path):
         me = await it.add("me")
         honest, _ = [await it.add(name, *CHUNKS) for name in "ab"]
         store = WorldFile(tmp_path / "world.sqlite")
@@ -279,7 +269,7 @@ class TestServing:
         assert me.requester.scores.banned(monotonic_ms()) == []
         store.close()
 
-    async def test_an_invalid_request_is_refused_with_an_error_code(self, it: Peers) -> None:
+    async def test_an_invalid_request_is_refused_with_an_error_code(self, it):
         await it.add("me", *CHUNKS)
         peer = await it.add("a")
         for question, code in (
@@ -294,7 +284,7 @@ class TestServing:
         nothing = await peer.requester.network.request("me", GET_CONTENT, question, timeout=PATIENCE)
         assert decode(Contents, nothing) == Contents((), ())
 
-    async def test_the_piece_cache_of_a_large_blob_expires(self, it: Peers) -> None:
+    async def test_the_piece_cache_of_a_large_blob_expires(self, it):
         me = await it.add("me")
         other = await it.add("a", LARGE)
         await me.fetch([content_id(LARGE)])

@@ -1,11 +1,8 @@
 """Block sync: a lagging node catches up from any peer that has the blocks, and lying peers cannot stall it."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Sequence
-from pathlib import Path
 from typing import Any
 from unittest.mock import AsyncMock, Mock
 
@@ -88,7 +85,7 @@ class Server:
 
 
 class TestCatchingUp:
-    async def test_a_lagging_node_fetches_all_blocks_and_reports_that_it_is_behind_until_then(self, it: Rig) -> None:
+    async def test_a_lagging_node_fetches_all_blocks_and_reports_that_it_is_behind_until_then(self, it):
         chain = grown(130)
         server = Server(await it.peer("peer-a"), chain.bundles)
         role = start(it)
@@ -101,9 +98,7 @@ class TestCatchingUp:
         assert it.ledger.chain.state_root == chain.state.state_root
         assert server.asked[:3] == [1, 65, 129]
 
-    async def test_a_validated_block_is_not_executed_again_but_its_certificate_is_checked(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_validated_block_is_not_executed_again_but_its_certificate_is_checked(self, it, monkeypatch):
         chain = Chain()
         parent = chain.state
         chain.commit(register("ada"))
@@ -121,20 +116,20 @@ class TestCatchingUp:
         await role._apply((bundle,))
         assert it.ledger.chain.block_hash == chain.state.block_hash
 
-    async def test_peers_are_asked_for_blocks_even_if_no_head_is_announced(self, it: Rig) -> None:
+    async def test_peers_are_asked_for_blocks_even_if_no_head_is_announced(self, it):
         server = Server(await it.peer("peer-a"), [])
         role = start(it)
         await eventually(lambda: role.has_peer_contact)
         assert (server.asked, role.behind(), role.network_height) == ([1], None, 0)
 
-    async def test_a_full_first_response_is_not_mistaken_for_the_whole_chain(self, it: Rig) -> None:
+    async def test_a_full_first_response_is_not_mistaken_for_the_whole_chain(self, it):
         chain = grown(66)
         Server(await it.peer("peer-a"), chain.bundles)
         role = start(it)
         await eventually(lambda: role.has_peer_contact)
         assert it.ledger.height == 66
 
-    async def test_heads_from_a_later_epoch_are_followed(self, it: Rig) -> None:
+    async def test_heads_from_a_later_epoch_are_followed(self, it):
         chain = Chain()
         chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
         for _ in range(9):
@@ -146,7 +141,7 @@ class TestCatchingUp:
         await server.announce()
         await eventually(lambda: role.network_height == 10 and role.behind() is None)
 
-    async def test_a_node_announces_its_head_and_serves_its_blocks(self, it: Rig) -> None:
+    async def test_a_node_announces_its_head_and_serves_its_blocks(self, it):
         chain = grown(5)
         await it.apply(*chain.bundles)
         peer = await it.peer("peer-a")
@@ -173,7 +168,7 @@ class TestFaultyPeers:
     @pytest.mark.parametrize(
         "how", ["other block", "broken certificate", "other height", "garbage", "error", "silence"]
     )
-    async def test_a_peer_with_an_invalid_response_is_replaced_by_another(self, it: Rig, how: str) -> None:
+    async def test_a_peer_with_an_invalid_response_is_replaced_by_another(self, it, how):
         chain, asked = grown(4), []
         first, foreign = chain.bundles[0], grown(1, name="eve").bundles[0]
         wrong = {
@@ -199,7 +194,7 @@ class TestFaultyPeers:
         assert (it.ledger.chain.state_root, it.ledger.failure) == (chain.state.state_root, None)
         assert len(asked) in (1, 2)
 
-    async def test_sync_completes_if_a_peer_serves_partly_invalid_blocks(self, it: Rig) -> None:
+    async def test_sync_completes_if_a_peer_serves_partly_invalid_blocks(self, it):
         chain = grown(4)
         bad = Server(await it.peer("peer-a"), chain.bundles)
         third = dataclasses.replace(chain.bundles[2], certificate=chain.bundles[1].certificate)
@@ -209,7 +204,7 @@ class TestFaultyPeers:
         await good.announce()
         await eventually(lambda: it.ledger.height == 4)
 
-    async def test_peers_that_did_not_help_are_retried_while_blocks_are_missing(self, it: Rig) -> None:
+    async def test_peers_that_did_not_help_are_retried_while_blocks_are_missing(self, it):
         chain = grown(4)
         server = Server(await it.peer("peer-a"), [])
         start(it)
@@ -218,9 +213,7 @@ class TestFaultyPeers:
         server.bundles = list(chain.bundles)
         await eventually(lambda: it.ledger.height == 4)
 
-    async def test_a_local_storage_failure_is_raised_and_not_blamed_on_the_peer(
-        self, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_local_storage_failure_is_raised_and_not_blamed_on_the_peer(self, tmp_path, monkeypatch):
         chain = grown(2)
 
         async def run() -> None:
@@ -237,7 +230,7 @@ class TestFaultyPeers:
 
 
 class TestHeads:
-    async def test_the_highest_head_is_followed_and_old_or_foreign_heads_are_ignored(self, it: Rig) -> None:
+    async def test_the_highest_head_is_followed_and_old_or_foreign_heads_are_ignored(self, it):
         chain = grown(6)
         heads = [make_head(bundle) for bundle in chain.bundles]
         await it.apply(*chain.bundles[:5])
@@ -258,7 +251,7 @@ class TestHeads:
         assert it.refused("head") == {"wrong_world": 1}
         assert (it.ledger.height, role.conflict) == (7, None)
 
-    async def test_a_conflicting_certified_block_is_reported_with_equivocation_evidence(self, it: Rig) -> None:
+    async def test_a_conflicting_certified_block_is_reported_with_equivocation_evidence(self, it):
         chain = grown(5)
         first, second = chain.propose(), chain.propose(proposer="b")
         await it.apply(*chain.bundles)
@@ -278,7 +271,7 @@ class TestHeads:
         for evidence in convicted:
             check_equivocation(evidence, it.ledger.directory_at(6))
 
-    async def test_only_verified_heads_are_relayed(self, it: Rig) -> None:
+    async def test_only_verified_heads_are_relayed(self, it):
         """The node has block 2 and knows that block 8 is decided. It cannot verify heads from unknown epochs."""
         chain = grown(7)
         chain.commit(directory=successor(chain.genesis.directory, DirectoryChanges()))
@@ -311,7 +304,7 @@ class TestLiars:
     def forged(self, chain: Chain, **changes: object) -> WorldHeadAnnounce:
         return dataclasses.replace(make_head(chain.bundles[-1]), **changes)  # type: ignore[arg-type]
 
-    async def test_an_uncertified_height_does_not_mark_the_node_as_behind(self, it: Rig) -> None:
+    async def test_an_uncertified_height_does_not_mark_the_node_as_behind(self, it):
         chain = grown(3)
         await it.apply(*chain.bundles)
         role = start(it)
@@ -325,7 +318,7 @@ class TestLiars:
         await honest.announce()
         assert role.behind() is None
 
-    async def test_a_head_without_a_quorum_and_garbage_are_refused(self, it: Rig) -> None:
+    async def test_a_head_without_a_quorum_and_garbage_are_refused(self, it):
         chain = grown(9)
         role = start(it)
         liar = Server(await it.peer("peer-l"), chain.bundles)
@@ -337,7 +330,7 @@ class TestLiars:
         await eventually(lambda: it.refused("head").get("malformed_encoding") == 1)
 
     @pytest.mark.parametrize("epoch", few_of([1, 7]))
-    async def test_a_flood_of_forged_heads_causes_bounded_work_and_state(self, it: Rig, epoch: int) -> None:
+    async def test_a_flood_of_forged_heads_causes_bounded_work_and_state(self, it, epoch):
         chain = grown(3)
         await it.apply(*chain.bundles)
         role = start(it)
@@ -350,9 +343,7 @@ class TestLiars:
         assert len(liar.asked) <= 3
         assert sum(it.refused("head").values()) <= 2
 
-    async def test_height_claims_of_disconnected_peers_are_dropped(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_height_claims_of_disconnected_peers_are_dropped(self, it, monkeypatch):
         monkeypatch.setattr(sync_module, "ANNOUNCE_SECONDS", 0.01)
         role = start(it)
         peer = await it.peer("peer-a")
@@ -363,7 +354,7 @@ class TestLiars:
         await peer.stop()
         await eventually(lambda: not role._claims)
 
-    async def test_a_head_that_conflicts_with_a_committed_block_is_reported_if_certified(self, it: Rig) -> None:
+    async def test_a_head_that_conflicts_with_a_committed_block_is_reported_if_certified(self, it):
         ours, theirs = grown(2), grown(2, name="eve")
         await it.apply(*ours.bundles)
         role = start(it)
@@ -378,7 +369,7 @@ class TestLiars:
         assert it.ledger.chain.block_hash == ours.state.block_hash
 
 
-async def test_the_fetch_loop_stops_if_it_is_cancelled_just_as_it_wakes_up(it: Rig) -> None:
+async def test_the_fetch_loop_stops_if_it_is_cancelled_just_as_it_wakes_up(it):
     role = create_synchronizer(it)
     fetching = asyncio.create_task(role._fetch_forever())
     for turns in range(5):  # one of these delays cancels the task after its wait has ended but before it resumes
@@ -401,9 +392,7 @@ class TestSlowLinks:
         monkeypatch.setattr(sync_module, "BLOCKS_PER_REQUEST", 2)
         return grown(20)
 
-    async def test_each_block_is_downloaded_once_and_several_peers_share_the_work(
-        self, tmp_path: Path, chain: Chain, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_each_block_is_downloaded_once_and_several_peers_share_the_work(self, tmp_path, chain, monkeypatch):
         # Virtual time must not advance while a busy machine stalls a worker thread, or a range would look overdue.
         monkeypatch.setattr("tests.unit.virtual.SLOWNESS", 1000)
         async with rig(tmp_path) as it:
@@ -416,7 +405,7 @@ class TestSlowLinks:
             assert sorted(height for server in servers for height in server.asked) == list(range(1, 20, 2))
             assert all(server.asked for server in servers)
 
-    async def test_later_blocks_are_downloaded_while_one_executes(self, it: Rig, chain: Chain) -> None:
+    async def test_later_blocks_are_downloaded_while_one_executes(self, it, chain):
         may_execute = asyncio.Event()
 
         async def hold(_block: WorldBlock) -> None:
@@ -431,9 +420,7 @@ class TestSlowLinks:
         await eventually(lambda: it.ledger.height == 20)
 
     @pytest.mark.parametrize("fault", ["trickles", "truncates", "lies", "is behind"])
-    async def test_a_range_that_a_peer_does_not_deliver_is_fetched_again(
-        self, it: Rig, chain: Chain, fault: str
-    ) -> None:
+    async def test_a_range_that_a_peer_does_not_deliver_is_fetched_again(self, it, chain, fault):
         good, bad = [Server(await it.peer(f"peer-{name}"), chain.bundles) for name in "ab"]
         downloads = SlowDownloads(it.network)
         if fault == "trickles":
@@ -451,9 +438,7 @@ class TestSlowLinks:
         assert bad.asked
         assert it.ledger.chain.state_root == chain.state.state_root
 
-    async def test_a_response_has_a_limited_size_so_that_progress_comes_in_steps(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch
-    ) -> None:
+    async def test_a_response_has_a_limited_size_so_that_progress_comes_in_steps(self, it, monkeypatch):
         chain = grown(5)
         monkeypatch.setattr(sync_module, "STEP_BYTES", len(encode(Blocks(tuple(chain.bundles[:2])))))
         await it.apply(*chain.bundles)
@@ -463,7 +448,7 @@ class TestSlowLinks:
         assert decode(Blocks, response).bundles == tuple(chain.bundles[:2])
 
     @pytest.mark.parametrize("outcome", ["arrives", "stalls", "trickles", "is overtaken"])
-    async def test_a_block_is_fetched_only_if_its_batch_does_not_arrive(self, it: Rig, outcome: str) -> None:
+    async def test_a_block_is_fetched_only_if_its_batch_does_not_arrive(self, it, outcome):
         chain = grown(4)
         await it.apply(chain.bundles[0])
         server = Server(await it.peer("peer-a"), chain.bundles)

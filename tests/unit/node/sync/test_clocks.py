@@ -1,7 +1,5 @@
 """A node measures the clocks of the validators, reports the wrong one, and refuses actions that they would drop."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import AsyncIterator
@@ -11,7 +9,6 @@ from typing import Any
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.network import find_problems
 from agentworld_cli.commands.submit import _send
@@ -47,9 +44,7 @@ OTHERS = ("v1", "v2", "v3")
         pytest.param({"b": 600}, ["a"], id="one peer"),
     ],
 )
-def test_the_clock_that_differs_from_the_majority_is_reported(
-    offsets_s: dict[str, int], wrong_clocks: list[str], text_snapshot: SnapshotAssertion
-) -> None:
+def test_the_clock_that_differs_from_the_majority_is_reported(offsets_s, wrong_clocks, text_snapshot):
     skews = find_skews("a", {name: 1000 * seconds for name, seconds in offsets_s.items()})
     assert [skew.node_id for skew in skews] == wrong_clocks
     assert [skew.describe() for skew in skews] == text_snapshot
@@ -102,8 +97,8 @@ async def register(world: MemoryWorld, name: str, *, offset_ms: int = 0) -> str:
 
 @pytest.mark.slow
 async def test_a_node_whose_clock_is_ahead_reports_it_and_refuses_actions_until_it_is_fixed(
-    world: MemoryWorld, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+    world, monkeypatch, text_snapshot
+):
     await report_offset(world, OTHERS, -TEN_MINUTES_MS)
     (cause,) = await diagnose(world)
     assert cause == text_snapshot
@@ -114,9 +109,7 @@ async def test_a_node_whose_clock_is_ahead_reports_it_and_refuses_actions_until_
 
 
 @pytest.mark.slow
-async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(
-    world: MemoryWorld, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(world, text_snapshot):
     await report_offset(world, OTHERS, TEN_MINUTES_MS)
     assert await diagnose(world) == text_snapshot
     assert await register(world, "ada") == "committed"
@@ -124,9 +117,7 @@ async def test_a_node_whose_clock_is_behind_reports_it_and_accepts_actions(
 
 @pytest.mark.slow
 @pytest.mark.parametrize("validators", [("v0", "v1"), ("v0", *OTHERS)])
-async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(
-    tmp_path: Path, validators: tuple[str, ...]
-) -> None:
+async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(tmp_path, validators):
     async with memory_world(await create_material(tmp_path, validators)) as world:
         await report_offset(world, ("v1",), -(2**62))
         (cause,) = await diagnose(world)
@@ -135,7 +126,7 @@ async def test_one_lying_peer_does_not_make_the_gateway_refuse_actions(
 
 
 @pytest.mark.slow
-async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(world: MemoryWorld) -> None:
+async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(world):
     world.nodes["v1"].network.serve(clocks.GET_TIME, AsyncMock(side_effect=NotAvailable("this node is starting")))
     world.nodes["v2"].network.serve(clocks.GET_TIME, AsyncMock(return_value=b"noon"))
     await asyncio.sleep(clocks.MAX_AGE_MS / 1000)
@@ -149,9 +140,7 @@ async def test_the_offset_of_a_peer_that_does_not_report_its_time_is_unknown(wor
 @pytest.mark.parametrize(
     ("skew_ms", "delay_seconds", "expected_ms"), [(0, 4, 0), (60_000, 4, 56_000), (-60_000, 4, -60_000), (0, 90, None)]
 )
-async def test_an_answer_that_a_congested_link_delays_is_not_taken_for_a_skew(
-    skew_ms: int, delay_seconds: int, expected_ms: int | None
-) -> None:
+async def test_an_answer_that_a_congested_link_delays_is_not_taken_for_a_skew(skew_ms, delay_seconds, expected_ms):
     async def request(*_arguments: object, **_options: object) -> bytes:
         """Answer late without timing out, as a peer does whose other data keeps arriving."""
         answer = (unix_ms() + skew_ms).to_bytes(8, "big", signed=True)
@@ -163,7 +152,7 @@ async def test_an_answer_that_a_congested_link_delays_is_not_taken_for_a_skew(
         assert await clocks.measure_offset(network, "v1") == pytest.approx(expected_ms, abs=2)
 
 
-async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot: SnapshotAssertion) -> None:
+async def test_a_submit_timeout_mentions_the_clock_skew(text_snapshot):
     """With two parties, the gateway accepts the action, because a single peer's time is not enough to refuse it."""
     status = NodeStatus(node_id="v0", members=(MemberSeen(node_id="v1", clock_offset_ms=-TEN_MINUTES_MS),))
     _, actions = registrations(1)

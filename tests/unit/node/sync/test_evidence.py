@@ -1,7 +1,5 @@
 """Equivocation evidence is stored before it is gossiped, fetched if missing, and shown and verified by the CLI."""
 
-from __future__ import annotations
-
 import asyncio
 import base64
 import dataclasses
@@ -25,7 +23,7 @@ from tests.unit.core.consensus.test_evidence import proof
 from tests.unit.core.ledger.chains import Chain
 from tests.unit.core.membership.worlds import signer
 from tests.unit.node.material import Material
-from tests.unit.node.rig import ME, Rig, rig
+from tests.unit.node.rig import ME, rig
 from tests.unit.node.running import PATIENCE, get, memory_world
 from tests.unit.node.sync.peer_sets import offer
 from tests.waiting import eventually
@@ -45,7 +43,7 @@ async def invoke(*words: object) -> Result:
 
 
 class TestEvidenceExchange:
-    async def test_new_evidence_is_stored_durably_and_gossiped_once(self, tmp_path: Path) -> None:
+    async def test_new_evidence_is_stored_durably_and_gossiped_once(self, tmp_path):
         async with rig(tmp_path) as it:
             role, peer = it.evidence(), await it.peer("peer-a")
             told: list[Equivocation] = []
@@ -61,7 +59,7 @@ class TestEvidenceExchange:
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == 1
 
-    async def test_a_flood_of_valid_evidence_is_limited_per_validator_during_writes(self, tmp_path: Path) -> None:
+    async def test_a_flood_of_valid_evidence_is_limited_per_validator_during_writes(self, tmp_path):
         async with rig(tmp_path) as it:
             role = it.evidence()
             for height in range(1, 60):
@@ -71,7 +69,7 @@ class TestEvidenceExchange:
         with WorldFile.open_read_only(tmp_path / "world.sqlite") as world:
             assert len(world.statements(EVIDENCE)) == MAX_PROOFS_PER_VALIDATOR + 1
 
-    async def test_invalid_gossiped_evidence_is_refused_and_its_sender_is_banned(self, it: Rig) -> None:
+    async def test_invalid_gossiped_evidence_is_refused_and_its_sender_is_banned(self, it):
         it.evidence()
         peer, other = await it.peer("peer-a"), await it.peer("peer-b")
         unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
@@ -90,7 +88,7 @@ class TestEvidenceExchange:
         await eventually(lambda: len(it.ledger.evidence) == 1)
         assert it.ledger.evidence.get(evidence_id(of("c"))), "who told a lie is not heard for a while"
 
-    async def test_only_verified_evidence_is_relayed(self, it: Rig) -> None:
+    async def test_only_verified_evidence_is_relayed(self, it):
         role = it.evidence()
         forged = dataclasses.replace(of(), second=dataclasses.replace(of().second, signature=bytes(64)))
         unknown = dataclasses.replace(of(), first=dataclasses.replace(of().first, directory_epoch=9))
@@ -101,7 +99,7 @@ class TestEvidenceExchange:
         messages = (encode(dataclasses.replace(forged, first=of("c").first)), b"garbage")
         assert not any(role._on_gossip(f"liar-{number}", message) for number, message in enumerate(messages))
 
-    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, it: Rig) -> None:
+    async def test_missing_evidence_is_fetched_and_invalid_items_are_skipped(self, it):
         peer = await it.peer("peer-a")
         forged = dataclasses.replace(of(), first=dataclasses.replace(of().first, height=6))
         offer(peer, SharedEvidence, forged, of("c"))
@@ -114,9 +112,7 @@ class TestEvidenceExchange:
 
 
 class TestApiAndCli:
-    async def test_evidence_is_listed_shown_and_verified(
-        self, tmp_path: Path, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_evidence_is_listed_shown_and_verified(self, tmp_path, text_snapshot):
         material = Material(tmp_path, validators=("v0", "v1"))
         async with memory_world(material, start=False) as world:
             (node,) = await world.start("v0")

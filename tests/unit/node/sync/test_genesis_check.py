@@ -1,13 +1,9 @@
 """Nodes with different genesis hashes refuse each other, report it, and recover without losing data."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_client.nodes.status import MemberSeen
 from agentworld_control.genesis_mismatch import describe_mismatch
@@ -32,9 +28,7 @@ from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
 
-async def test_a_genesis_mismatch_is_reported_and_repaired(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_genesis_mismatch_is_reported_and_repaired(tmp_path, monkeypatch, text_snapshot):
     monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.05)
     material = Material(tmp_path, validators=("v0", "v1"), parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     other = add_signature(unsigned(dataclasses.replace(material.genesis, created_at_ms=1)), signer("gov"))
@@ -69,7 +63,7 @@ async def test_a_genesis_mismatch_is_reported_and_repaired(
     assert (data / "world.sqlite").exists()
 
 
-async def test_a_peer_that_is_still_founding_the_world_is_neither_confirmed_nor_refused(tmp_path: Path) -> None:
+async def test_a_peer_that_is_still_founding_the_world_is_neither_confirmed_nor_refused(tmp_path):
     founders, hub = Founders(tmp_path), MemoryHub()
     genesis = founders.complete("ada", "bo", "cy").document
     own, founder = hub.network(peer_id("own")), hub.network(genesis.directory.members[1].peer_id)
@@ -89,7 +83,7 @@ async def test_a_peer_that_is_still_founding_the_world_is_neither_confirmed_nor_
         await network.stop()
 
 
-async def test_complete_directories_with_different_signatures_do_not_split_a_world(tmp_path: Path) -> None:
+async def test_complete_directories_with_different_signatures_do_not_split_a_world(tmp_path):
     """Unlike a genesis, a membership directory is identified without its signatures, and a block selects one copy."""
     material = Material(tmp_path, validators=("v0", "v1"))
     governance = [key_entry(signer(name).public_key, 1) for name in ("gov", "second")]
@@ -109,9 +103,7 @@ async def test_complete_directories_with_different_signatures_do_not_split_a_wor
         assert ledgers[0].directory(2) == ledgers[1].directory(2)
 
 
-async def test_the_status_of_a_party_names_the_mismatch(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+async def test_the_status_of_a_party_names_the_mismatch(tmp_path, monkeypatch, text_snapshot):
     report = SharedPoller._report
 
     def report_with_mismatch(*arguments):

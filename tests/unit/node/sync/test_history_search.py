@@ -1,7 +1,5 @@
 """A node searches the blocks that it does not have through the indexes of its peers."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections import Counter
 from collections.abc import AsyncIterator
@@ -58,7 +56,7 @@ async def pair(alone: MemoryWorld) -> AsyncIterator[Pair]:
         yield Pair(alone, session)
 
 
-async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, monkeypatch) -> None:
+async def test_a_gateway_answers_like_a_validator_with_few_requests(pair, monkeypatch):
     monkeypatch.setattr("agentworld_node.api.player_reads.PAGE_SECONDS", 3600)
     for path in QUERIES:
         requests = await pair.compare(path)
@@ -79,7 +77,7 @@ async def test_a_gateway_answers_like_a_validator_with_few_requests(pair: Pair, 
     await pair.compare(*QUERIES)
 
 
-async def test_without_a_trusted_index_the_blocks_are_fetched_in_batches(pair: Pair, alone: MemoryWorld) -> None:
+async def test_without_a_trusted_index_the_blocks_are_fetched_in_batches(pair, alone):
     for name in (FIND_BLOCKS, GET_ACTIVITY):
         del pair.validator.network._server._handlers[name]
     stranger = alone.hub.network("stranger")
@@ -93,7 +91,7 @@ async def test_without_a_trusted_index_the_blocks_are_fetched_in_batches(pair: P
 
 
 @pytest.mark.quick
-async def test_a_part_of_the_history_does_not_pass_for_the_whole(pair: Pair) -> None:
+async def test_a_part_of_the_history_does_not_pass_for_the_whole(pair):
     unknown = f"/v1/actions/{'a' * 64}"
     assert "searched" not in (await pair.get(unknown))["error"]["message"]
     pair.validator.history.lowest_needed = lambda: 5
@@ -106,7 +104,7 @@ async def test_a_part_of_the_history_does_not_pass_for_the_whole(pair: Pair) -> 
         assert (await pair.get(path))["error"]["reason"] == "not_indexed"
 
 
-async def test_an_invalid_search_result_is_not_used(pair: Pair) -> None:
+async def test_an_invalid_search_result_is_not_used(pair):
     first, second = map(pair.validator.ledger.bundle, (1, 2))
     forged = dataclasses.replace(first, block=dataclasses.replace(first.block, timestamp_ms=1))
     for end, *bundles in ((10, forged), (10, first, first), (2, second), (1,), (11,)):
@@ -114,7 +112,7 @@ async def test_an_invalid_search_result_is_not_used(pair: Pair) -> None:
         await pair.compare(RARE)
 
 
-async def test_a_peer_searches_its_index_and_refuses_excessive_work(pair: Pair) -> None:
+async def test_a_peer_searches_its_index_and_refuses_excessive_work(pair):
     ledger, search = pair.validator.ledger, pair.validator.search
     request = FindBlocks("aurora", 1, 2**64 - 1, ("agent.registered",), None)
     assert decode(FoundBlocks, await search._serve_search("", encode(request))) == FoundBlocks(14, (ledger.bundle(1),))
@@ -123,7 +121,7 @@ async def test_a_peer_searches_its_index_and_refuses_excessive_work(pair: Pair) 
             await search._serve_activity("", encode(GetActivity("aurora", bounds)))
 
 
-async def test_a_stream_gets_the_blocks_before_a_damaged_one(pair: Pair) -> None:
+async def test_a_stream_gets_the_blocks_before_a_damaged_one(pair):
     ledger = pair.validator.ledger
     ledger._world.delete([ledger.block(4).receipts_root])
     async with pair.proxied.session.get(f"{pair.proxied.url}/v1/events?from=1&to=9") as response:

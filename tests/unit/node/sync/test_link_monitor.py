@@ -1,13 +1,7 @@
 """A running node shows its links in its peers, its status and its metrics."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
-
-import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_cli.commands.network import _find_status_problems, _print_peers, find_problems
 from agentworld_cli.node_status import _link_problems
@@ -22,9 +16,7 @@ from tests.waiting import eventually
 LEASELESS = dataclasses.replace(PARAMETERS, leaseless=True)
 
 
-async def test_a_distant_leader_is_reported_until_its_link_recovers(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str], text_snapshot: SnapshotAssertion
-) -> None:
+async def test_a_distant_leader_is_reported_until_its_link_recovers(tmp_path, capsys, text_snapshot):
     async with memory_world(Material(tmp_path, validators=("v0",), others=("g0",))) as world:
         await world.commit("v0", registrations(1)[1])
         await world.height(1)
@@ -60,7 +52,7 @@ async def test_a_distant_leader_is_reported_until_its_link_recovers(
         assert "unknown 1.2 kB" in " ".join(capsys.readouterr().out.split())
 
 
-async def test_a_lagging_node_says_how_fast_it_is_receiving(tmp_path: Path) -> None:
+async def test_a_lagging_node_says_how_fast_it_is_receiving(tmp_path):
     async with memory_world(Material(tmp_path, validators=("v0", "v1"), parameters=LEASELESS)) as world:
         running = world.nodes["v1"]
         await eventually(lambda: running.node.health.not_ready() is None)
@@ -74,7 +66,7 @@ async def test_a_lagging_node_says_how_fast_it_is_receiving(tmp_path: Path) -> N
         assert reason in running.node.progress.verdict().message
 
 
-async def test_commit_times_and_the_rounds_of_an_absent_proposer_are_counted(tmp_path: Path) -> None:
+async def test_commit_times_and_the_rounds_of_an_absent_proposer_are_counted(tmp_path):
     async with memory_world(Material(tmp_path, parameters=LEASELESS), start=False) as world:
         await world.start("v0", "v1", "v2")
         await asyncio.sleep(2 * LIVENESS_TIMEOUT_MS / 1000)

@@ -1,7 +1,5 @@
 """Nodes compute the old snapshots that they lack, and find the nearest one for their clients."""
 
-from __future__ import annotations
-
 from contextlib import suppress
 from pathlib import Path
 from unittest import mock
@@ -37,7 +35,7 @@ async def starts(running: RunningNode, *heights: int) -> list[int]:
     return found
 
 
-async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone: MemoryWorld, validator: RunningNode) -> None:
+async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone, validator):
     gateway = await join_late(alone)
     assert gateway.node.ledger.first_height > 12
     for running in (validator, gateway):
@@ -50,7 +48,7 @@ async def test_gateway_starts_from_the_snapshots_of_a_storage_node(alone: Memory
 
 @pytest.mark.usefixtures("validator")
 @pytest.mark.parametrize("roles", [("storage",), ("storage", "executor")])
-async def test_backfilled_node_computes_the_old_snapshots(alone: MemoryWorld, roles: tuple[str, ...]) -> None:
+async def test_backfilled_node_computes_the_old_snapshots(alone, roles):
     (joined,) = await alone.start("g0", roles=roles, retain_snapshots=1)
     ledger = joined.node.ledger
     await eventually(lambda: (ledger.first_height, ledger.height) == (1, 19), what="the backfill")
@@ -59,9 +57,7 @@ async def test_backfilled_node_computes_the_old_snapshots(alone: MemoryWorld, ro
     assert [ledger.snapshot_before(height) for height in (11, 17)] == [6, 12]
 
 
-async def test_upgraded_node_computes_each_old_snapshot_once_and_again_if_it_is_lost(
-    alone: MemoryWorld, validator: RunningNode
-) -> None:
+async def test_upgraded_node_computes_each_old_snapshot_once_and_again_if_it_is_lost(alone, validator):
     await alone.stop()
     remove_kept_snapshots(Path(validator.node.config.data_folder))
     replayed = []
@@ -86,7 +82,7 @@ async def test_upgraded_node_computes_each_old_snapshot_once_and_again_if_it_is_
 
 
 @pytest.mark.usefixtures("every_other_snapshot")
-async def test_upgraded_node_computes_the_old_snapshots_in_the_background(alone: MemoryWorld) -> None:
+async def test_upgraded_node_computes_the_old_snapshots_in_the_background(alone):
     (running,) = await alone.start("v0", retain_snapshots=1)
     await grow(alone, "v0", 13)
     await running.stop()

@@ -1,12 +1,9 @@
 """Nodes find unlisted peers through the DHT, publish their own data there, and disconnect misbehaving peers."""
 
-from __future__ import annotations
-
 from collections.abc import Iterable, Iterator, Sequence
 from unittest.mock import AsyncMock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.codec import decode, encode
 from agentworld_core.discovery import key_of_block
@@ -53,9 +50,7 @@ def make_finder(it: Rig, *, own: WorldHeadAnnounce | None = None) -> PeerFinder:
     )
 
 
-async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_the_blocks(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_the_blocks(it, monkeypatch):
     chain = Chain()
     chain.commit(register("ada"))
     await it.peer("peer-a")
@@ -75,14 +70,14 @@ async def test_a_lagging_node_learns_the_height_and_connects_to_a_provider_of_th
     assert "far" in it.network.connected()
 
 
-async def test_a_provider_of_block_1_is_used_for_other_old_blocks(it: Rig) -> None:
+async def test_a_provider_of_block_1_is_used_for_other_old_blocks(it):
     await (await it.peer("peer-a")).discovery.provide(key_of_block("aurora", 1))
     finder = make_finder(it)
     finder.sync.record_decided(100_000)
     assert [peer.peer_id for peer in await finder._find_providers(5_000)] == ["peer-a"]
 
 
-async def test_node_with_a_single_peer_looks_for_others(it: Rig) -> None:
+async def test_node_with_a_single_peer_looks_for_others(it):
     await it.peer("peer-a")
     far = await it.peer("far", connected_to="peer-a")
     await far.discovery.provide(key_of_block("aurora", 1))
@@ -92,9 +87,7 @@ async def test_node_with_a_single_peer_looks_for_others(it: Rig) -> None:
     await eventually(lambda: it.network.connected() == ("far", "peer-a"))
 
 
-async def test_a_peer_list_that_changes_during_a_lookup_is_not_overwritten(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_peer_list_that_changes_during_a_lookup_is_not_overwritten(it, monkeypatch):
     for name in ("peer-a", "peer-b"):
         await it.hub.network(name).start()
     finder = make_finder(it)
@@ -110,9 +103,7 @@ async def test_a_peer_list_that_changes_during_a_lookup_is_not_overwritten(
 
 
 @pytest.mark.parametrize("is_there", [False, True])
-async def test_unhelpful_providers_are_replaced_by_others(
-    it: Rig, monkeypatch: pytest.MonkeyPatch, is_there: bool
-) -> None:
+async def test_unhelpful_providers_are_replaced_by_others(it, monkeypatch, is_there):
     """The providers are either unreachable, or reachable but do not have the block."""
     liars = [f"liar-{number}" for number in range(peer_discovery.MAX_PROVIDERS)]
     for name in (*(liars if is_there else ()), "far", "peer-b"):
@@ -131,9 +122,7 @@ async def test_unhelpful_providers_are_replaced_by_others(
 class TestAdmission:
     """Peers of another world are disconnected, and so are unknown peers that repeatedly send invalid messages."""
 
-    async def test_a_peer_of_another_world_is_banned_temporarily(
-        self, it: Rig, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-    ) -> None:
+    async def test_a_peer_of_another_world_is_banned_temporarily(self, it, monkeypatch, text_snapshot):
         monkeypatch.setattr(peer_discovery, "ADMIT_SECONDS", 0.01)
 
         async def of_another_world(_peer_id: str, question: bytes) -> bytes:
@@ -152,7 +141,7 @@ class TestAdmission:
         await eventually(lambda: "peer-a" in it.network.connected())
 
     @pytest.mark.parametrize("findable", [True, False])
-    async def test_only_unknown_peers_are_disconnected_for_invalid_messages(self, it: Rig, findable: bool) -> None:
+    async def test_only_unknown_peers_are_disconnected_for_invalid_messages(self, it, findable):
         finder = make_finder(it)
         finder.discoverable = findable
         for name in ("peer-a", "listed", "stranger"):
@@ -164,7 +153,7 @@ class TestAdmission:
             finder.admit()
             assert it.network.connected() == ("listed", "peer-a", "stranger")[: 2 if strikes == 3 else 3]
 
-    async def test_an_observer_keeps_a_banned_peer_while_it_has_no_other_connection(self, it: Rig) -> None:
+    async def test_an_observer_keeps_a_banned_peer_while_it_has_no_other_connection(self, it):
         finder = make_finder(it)
         finder.discoverable = False
         await it.peer("stranger")
@@ -176,7 +165,7 @@ class TestAdmission:
         finder.admit()
         assert it.network.connected() == ("peer-a",)
 
-    async def test_a_flood_of_fake_authors_does_not_evict_the_score_of_a_real_peer(self, it: Rig) -> None:
+    async def test_a_flood_of_fake_authors_does_not_evict_the_score_of_a_real_peer(self, it):
         finder = make_finder(it)
         scores = finder.sync.requester.scores
         await it.peer("stranger")
@@ -193,9 +182,7 @@ class TestAdmission:
         assert it.network.connected() == (), "its ban has not ended"
 
 
-async def test_a_node_with_enough_peers_still_finds_providers_for_its_backfill(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_with_enough_peers_still_finds_providers_for_its_backfill(it, monkeypatch):
     monkeypatch.setattr(peer_discovery, "LOOKUP_INTERVAL_SECONDS", 0.01)
     monkeypatch.setattr(peer_discovery, "key_of_block", lambda _world_id, height: f"block {height}")
     chain = long_chain()
@@ -210,7 +197,7 @@ async def test_a_node_with_enough_peers_still_finds_providers_for_its_backfill(
     await eventually(lambda: "far" in it.network.connected())
 
 
-async def test_an_invalid_head_on_the_dht_is_ignored(it: Rig) -> None:
+async def test_an_invalid_head_on_the_dht_is_ignored(it):
     liar = await it.peer("peer-a")
     liar.discovery.register_key(HEAD, len)
     await liar.discovery.put(HEAD, b"the height is a million")
@@ -219,7 +206,7 @@ async def test_an_invalid_head_on_the_dht_is_ignored(it: Rig) -> None:
     assert finder.sync.network_height == 0
 
 
-async def test_a_node_publishes_its_head_and_its_blocks(it: Rig) -> None:
+async def test_a_node_publishes_its_head_and_its_blocks(it):
     chain = Chain()
     chain.commit(register("ada"))
     other = await it.peer("peer-a")
@@ -233,9 +220,7 @@ async def test_a_node_publishes_its_head_and_its_blocks(it: Rig) -> None:
     assert await other.discovery.providers(key_of_block("aurora", 1)) == [Peer(ME)]
 
 
-async def test_all_block_keys_are_published_without_waiting_for_the_next_interval(
-    it: Rig, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_all_block_keys_are_published_without_waiting_for_the_next_interval(it, monkeypatch):
     chain = Chain()
     chain.commit(register("ada"))
     keys = [f"blocks {number}" for number in range(9)]
@@ -268,7 +253,7 @@ class Epochs:
         return map(self._blobs.get, names)
 
 
-async def test_a_lagging_node_fetches_membership_directories_to_verify_a_later_head(it: Rig) -> None:
+async def test_a_lagging_node_fetches_membership_directories_to_verify_a_later_head(it):
     chain = long_chain()
     epochs = Epochs(item.directory for item in chain.state.directories[1:])
     await epochs.say(await it.peer("peer-a"), make_head(chain.bundles[-1]))
@@ -279,7 +264,7 @@ async def test_a_lagging_node_fetches_membership_directories_to_verify_a_later_h
 
 
 @pytest.mark.parametrize("lie", ["nonsense", "forged", "absent", "old"])
-async def test_invalid_membership_directories_are_ignored(it: Rig, lie: str) -> None:
+async def test_invalid_membership_directories_are_ignored(it, lie):
     chain = long_chain()
     first = chain.genesis.directory
     forged = [successor(first, DirectoryChanges(), "mallory")]
@@ -296,7 +281,7 @@ async def test_invalid_membership_directories_are_ignored(it: Rig, lie: str) -> 
     assert len(epochs.asked) == {"nonsense": 0, "forged": 1, "absent": 1, "old": 0}[lie]
 
 
-async def test_a_node_keeps_the_longest_valid_directory_list_on_the_dht(it: Rig) -> None:
+async def test_a_node_keeps_the_longest_valid_directory_list_on_the_dht(it):
     chain = long_chain()
     await it.apply(*chain.bundles)
     other = await it.peer("peer-a")

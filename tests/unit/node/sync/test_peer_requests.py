@@ -1,7 +1,5 @@
 """Hedged requests: the best peer is asked first and the next one if that is slow, and every response is verified."""
 
-from __future__ import annotations
-
 import asyncio
 import logging
 from collections.abc import AsyncIterator
@@ -75,16 +73,14 @@ async def it() -> AsyncIterator[Peers]:
 
 
 class TestFailover:
-    async def test_no_other_peer_is_asked_after_a_valid_response(self, it: Peers) -> None:
+    async def test_no_other_peer_is_asked_after_a_valid_response(self, it):
         await it.add("a", b"right")
         await it.add("b", b"right")
         assert (await it.ask())[0] == "a"
         assert it.asked == ["a"]
 
     @pytest.mark.parametrize("answer", [b"wrong", b"nothing", NotFound("not here"), NotAvailable("broken")])
-    async def test_the_next_peer_is_asked_after_a_useless_response(
-        self, it: Peers, answer: bytes | AgentWorldError
-    ) -> None:
+    async def test_the_next_peer_is_asked_after_a_useless_response(self, it, answer):
         await it.add("a", answer)
         await it.add("b", b"right")
         giver, seconds = await it.ask()
@@ -93,7 +89,7 @@ class TestFailover:
         is_lie = answer == b"wrong"
         assert it.requester.scores.is_banned("a", ASK, monotonic_ms()) == is_lie
 
-    async def test_preferred_peers_are_asked_first_and_failed_peers_last(self, it: Peers) -> None:
+    async def test_preferred_peers_are_asked_first_and_failed_peers_last(self, it):
         await it.add("a", b"wrong")
         await it.add("b", NotAvailable("broken"))
         await it.add("c", b"right")
@@ -114,9 +110,7 @@ class TestFailover:
             ([b"wrong", NotAvailable("broken"), NotFound("not here")], RequestFailed),
         ],
     )
-    async def test_the_error_shows_whether_a_retry_can_help(
-        self, it: Peers, answers: list[bytes | AgentWorldError], error: type[AgentWorldError]
-    ) -> None:
+    async def test_the_error_shows_whether_a_retry_can_help(self, it, answers, error):
         for number, answer in enumerate(answers):
             await it.add(f"p{number}", answer)
         with pytest.raises(error) as caught:
@@ -124,7 +118,7 @@ class TestFailover:
         assert caught.value.retryable == (error in (PeerUnavailable, RequestFailed))
         assert len(it.asked) == len(answers)
 
-    async def test_a_peer_without_the_protocol_is_not_penalized(self, it: Peers) -> None:
+    async def test_a_peer_without_the_protocol_is_not_penalized(self, it):
         old = it.hub.network("old")
         old.set_peers([Peer("me")])
         await old.start()
@@ -135,7 +129,7 @@ class TestFailover:
 
 
 class TestSlowPeers:
-    async def test_a_stalled_peer_delays_only_the_first_request(self, it: Peers) -> None:
+    async def test_a_stalled_peer_delays_only_the_first_request(self, it):
         await it.add("a", b"right", seconds=1000)
         await it.add("b", b"right")
         giver, first = await it.ask()
@@ -145,7 +139,7 @@ class TestSlowPeers:
         assert max(seconds) < 0.1
         assert it.asked.count("a") == 1
 
-    async def test_a_peer_that_becomes_slow_is_replaced_by_another(self, it: Peers) -> None:
+    async def test_a_peer_that_becomes_slow_is_replaced_by_another(self, it):
         await it.add("a", b"right", seconds=0.01)
         assert (await it.ask())[0] == "a"
         await it.add("b", b"right", seconds=0.02)
@@ -156,20 +150,20 @@ class TestSlowPeers:
         assert seconds < 0.3
         assert (await it.ask())[1] < 0.1
 
-    async def test_a_slow_response_is_used_if_there_is_no_other(self, it: Peers) -> None:
+    async def test_a_slow_response_is_used_if_there_is_no_other(self, it):
         await it.add("a", b"right", seconds=5)
         await it.add("b", b"nothing")
         assert (await it.ask())[0] == "a"
         with pytest.raises(TimedOut):
             await it.ask(seconds=3)
 
-    async def test_concurrent_requests_are_spread_over_all_peers(self, it: Peers) -> None:
+    async def test_concurrent_requests_are_spread_over_all_peers(self, it):
         for name in "abc":
             await it.add(name, b"right")
         await asyncio.gather(*(it.ask() for _ in range(30)))
         assert {it.asked.count(name) for name in "abc"} == {10}
 
-    async def test_cancellation_leaves_no_request_in_flight(self, it: Peers) -> None:
+    async def test_cancellation_leaves_no_request_in_flight(self, it):
         await it.add("a", b"right", seconds=1000)
         await it.add("b", b"right", seconds=1000)
         asking = asyncio.create_task(it.ask())
@@ -188,7 +182,7 @@ class TestLargeResponses:
             await it.add(name, LARGE)
         return SlowDownloads(it.network, **link)
 
-    async def test_a_response_that_fills_the_link_is_requested_once_and_costs_its_peer_nothing(self, it: Peers) -> None:
+    async def test_a_response_that_fills_the_link_is_requested_once_and_costs_its_peer_nothing(self, it):
         await self.add_peers(it, "abc", link_rate=125_000)
         for _ in range(3):
             await it.ask()
@@ -196,7 +190,7 @@ class TestLargeResponses:
         assert it.requester.scores.score("a").backoff is None
         assert it.requester.scores.latency("a", ASK).mean_ms < 200
 
-    async def test_on_a_very_slow_link_the_other_peers_get_one_short_trial(self, it: Peers) -> None:
+    async def test_on_a_very_slow_link_the_other_peers_get_one_short_trial(self, it):
         downloads = await self.add_peers(it, "abc", link_rate=15_000)
         assert (await it.ask())[0] == "a"
         assert it.asked == ["a", "b", "c"]
@@ -204,7 +198,7 @@ class TestLargeResponses:
         assert all(it.requester.scores.score(name).backoff is None for name in "abc")
 
     @pytest.mark.parametrize(("rate", "lost_seconds"), [(100, 4), (10_000, 11)])
-    async def test_a_trickling_peer_loses_its_place(self, it: Peers, rate: int, lost_seconds: int) -> None:
+    async def test_a_trickling_peer_loses_its_place(self, it, rate, lost_seconds):
         downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
         downloads.peer_rates["a"] = rate
         giver, seconds = await it.ask()
@@ -214,7 +208,7 @@ class TestLargeResponses:
         await it.ask()
         assert it.asked == ["a", "b", "b"]
 
-    async def test_a_peer_that_begins_to_trickle_is_compared_with_the_known_rate_of_another(self, it: Peers) -> None:
+    async def test_a_peer_that_begins_to_trickle_is_compared_with_the_known_rate_of_another(self, it):
         downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
         await it.ask(preferred=["b"])
         downloads.peer_rates["a"] = 50_000
@@ -222,14 +216,14 @@ class TestLargeResponses:
         assert giver == "b"
         assert seconds < 6
 
-    async def test_other_data_does_not_hide_a_trickle_forever(self, it: Peers) -> None:
+    async def test_other_data_does_not_hide_a_trickle_forever(self, it):
         downloads = await self.add_peers(it, "ab", link_rate=1_000_000)
         await it.ask(preferred=["b"])
         downloads.peer_rates["a"], downloads.padding["a"] = 100, 10_000
         assert (await it.ask(preferred=["a"]))[0] == "b"
         assert downloads.received["a"] < 1.5 * MAX_COUNTED_BYTES
 
-    async def test_a_peer_that_connects_later_replaces_a_trickling_one(self, it: Peers) -> None:
+    async def test_a_peer_that_connects_later_replaces_a_trickling_one(self, it):
         downloads = await self.add_peers(it, "a")
         downloads.peer_rates["a"] = 3_000
         asking = asyncio.create_task(it.ask())
@@ -237,16 +231,14 @@ class TestLargeResponses:
         await it.add("b", LARGE)
         assert (await asking)[0] == "b"
 
-    async def test_a_peer_whose_trial_was_canceled_is_asked_again_if_the_first_response_is_invalid(
-        self, it: Peers
-    ) -> None:
+    async def test_a_peer_whose_trial_was_canceled_is_asked_again_if_the_first_response_is_invalid(self, it):
         await it.add("a", b"wrong".ljust(len(LARGE)))
         await self.add_peers(it, "b", link_rate=50_000)
         assert (await it.ask())[0] == "b"
         assert it.asked == ["a", "b", "b"]
 
 
-async def test_a_series_of_failures_is_logged_once_with_its_cause(it: Peers, caplog: pytest.LogCaptureFixture) -> None:
+async def test_a_series_of_failures_is_logged_once_with_its_cause(it, caplog):
     caplog.set_level(logging.INFO, "agentworld_node.sync.peer_requests")
     await it.add("a", NotAvailable("broken"))
     for _ in range(10):

@@ -1,10 +1,7 @@
 """A node's view of which members are in sync and can vote: when idle, under load, and after a member is lost."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
-from pathlib import Path
 
 import pytest
 
@@ -13,7 +10,6 @@ from agentworld_node.sync.block_sync import ANNOUNCE_SECONDS
 from agentworld_node.sync.presence import LIVENESS_TIMEOUT_MS, Presence
 from tests.unit.core.membership.worlds import signer, statement
 from tests.unit.node.material import PARAMETERS, Material, peer_id, registrations
-from tests.unit.node.rig import Rig
 from tests.unit.node.running import memory_world
 from tests.waiting import eventually
 
@@ -24,7 +20,7 @@ def in_step(presence: Presence) -> list[str]:
     return [member.node_id for member in presence.members(exclude="d") if member.in_step]
 
 
-async def test_only_members_that_keep_up_are_in_sync_however_fast_the_chain_grows(it: Rig) -> None:
+async def test_only_members_that_keep_up_are_in_sync_however_fast_the_chain_grows(it):
     presence = Presence(it.ledger, it.network)
     for height in range(100, 1000, 100):
         presence.tick(height)
@@ -34,7 +30,7 @@ async def test_only_members_that_keep_up_are_in_sync_however_fast_the_chain_grow
     assert in_step(presence) == ["a"]
 
 
-async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid_key(it: Rig) -> None:
+async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid_key(it):
     presence = Presence(it.ledger, it.network)
     for name in "abc":
         await it.peer(f"peer-{name}")
@@ -57,7 +53,7 @@ async def test_a_connected_member_is_not_in_sync_if_it_is_silent_or_has_no_valid
         pytest.param({"round_trip_ms": 9000, "is_receiving": True, "silent_ms": LIVENESS_TIMEOUT_MS}, [], id="silent"),
     ],
 )
-async def test_a_late_head_is_excused_only_by_a_slow_link(it: Rig, link: dict[str, int], expected: list[str]) -> None:
+async def test_a_late_head_is_excused_only_by_a_slow_link(it, link, expected):
     presence = Presence(it.ledger, it.network)
     await it.peer("peer-a")
     presence.record_head("peer-a", 5)
@@ -67,7 +63,7 @@ async def test_a_late_head_is_excused_only_by_a_slow_link(it: Rig, link: dict[st
 
 
 @pytest.mark.slow
-async def test_the_status_tracks_members_starting_before_the_first_block(tmp_path: Path) -> None:
+async def test_the_status_tracks_members_starting_before_the_first_block(tmp_path):
     material = Material(tmp_path, parameters=dataclasses.replace(PARAMETERS, leaseless=True))
     async with memory_world(material, start=False) as world:
         await world.start("v0", "v1", "v2")

@@ -1,7 +1,5 @@
 """The scrub keeps its position and its findings across restarts, and a start reads only the newest blocks."""
 
-from __future__ import annotations
-
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, closing
 from pathlib import Path
@@ -53,7 +51,7 @@ def heights_read(repairer: BlobRepairer) -> set[int]:
     return {height for call in repairer.ledger.find_damage.call_args_list for height in call.args[0]}
 
 
-async def test_a_start_reads_only_the_newest_blocks_and_the_round_resumes(start: Callable) -> None:
+async def test_a_start_reads_only_the_newest_blocks_and_the_round_resumes(start):
     async with start() as repairer:
         await eventually(lambda: repairer.is_intact)
         assert heights_read(repairer) == {1, 19, 20}
@@ -64,7 +62,7 @@ async def test_a_start_reads_only_the_newest_blocks_and_the_round_resumes(start:
 
 
 @pytest.mark.parametrize("is_reported", [False, True])
-async def test_damage_is_remembered_until_it_is_repaired(start: Callable, is_reported: bool) -> None:
+async def test_damage_is_remembered_until_it_is_repaired(start, is_reported):
     async with start() as repairer:
         blob_id = repairer.ledger.block(9).journal_ref
         blob = repairer.ledger.blob(blob_id)
@@ -79,19 +77,19 @@ async def test_damage_is_remembered_until_it_is_repaired(start: Callable, is_rep
         await eventually(lambda: repairer.is_intact and not repairer.ledger.facts.scrub_record.heights)
 
 
-async def test_a_damaged_blob_that_no_block_needs_is_forgotten(start: Callable) -> None:
+async def test_a_damaged_blob_that_no_block_needs_is_forgotten(start):
     async with start() as repairer:
         repairer._enqueue("a" * 64)
         await eventually(lambda: repairer.is_intact and not repairer.missing)
 
 
-async def test_widespread_damage_has_all_blocks_read_without_pauses(start: Callable, monkeypatch) -> None:
+async def test_widespread_damage_has_all_blocks_read_without_pauses(start, monkeypatch):
     monkeypatch.setattr(blob_repair, "SCRUB_STEP_SECONDS", 10**6)
     async with start(lose=(5, 19, 20)) as repairer:
         await eventually(lambda: repairer.missing == 3)
 
 
-async def test_a_suspect_directory_counts_as_a_copy_only_after_a_round(start: Callable) -> None:
+async def test_a_suspect_directory_counts_as_a_copy_only_after_a_round(start):
     async with start() as repairer:
         await eventually(lambda: repairer.is_intact)
         repairer.ledger._world.set_facts(**{SCRUB: "{"})

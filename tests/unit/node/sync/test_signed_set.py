@@ -1,7 +1,5 @@
 """Anti-entropy for signed sets: nodes converge on the same set, even if some peers serve invalid items."""
 
-from __future__ import annotations
-
 import asyncio
 import hashlib
 from collections.abc import AsyncIterator, Iterable, Sequence
@@ -89,7 +87,7 @@ async def exchanges(
             yield made
 
 
-async def test_nodes_converge_on_the_union_of_all_valid_items() -> None:
+async def test_nodes_converge_on_the_union_of_all_valid_items():
     metrics, lie = Metrics(), statement(key("d"))
     sets = {"pa": Signed(*signed("ab")), "pb": Signed(*signed("bc")), "pc": Signed(), "liar": Signed(lie)}
     honest = [sets[name].held for name in ("pa", "pb", "pc")]
@@ -99,7 +97,7 @@ async def test_nodes_converge_on_the_union_of_all_valid_items() -> None:
         assert all(lie.key_id not in held for held in honest)
 
 
-async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size() -> None:
+async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size():
     common = [
         statement(hashlib.blake2b(bytes([n % 256, n // 256]), digest_size=16).hexdigest(), "gov") for n in range(600)
     ]
@@ -119,7 +117,7 @@ async def test_traffic_is_proportional_to_the_difference_and_not_to_the_set_size
         assert sum(sent) < 10 * len(encode(common[0])) + 2048
 
 
-async def test_a_trickling_peer_does_not_delay_the_comparison_with_the_others() -> None:
+async def test_a_trickling_peer_does_not_delay_the_comparison_with_the_others():
     sets = {"pa": Signed(), "pb": Signed(*signed("b")), "pc": Signed(*signed("c"))}
     async with exchanges(sets, Metrics(), by_themselves=True) as made:
         SlowDownloads(made["pa"]._network).peer_rates["pb"] = 0  # type: ignore[arg-type]

@@ -1,12 +1,9 @@
 """A node that has lost all snapshots, and cannot replay from block 1, fetches a snapshot from its peers."""
 
-from __future__ import annotations
-
 from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_core.access import AccessPolicy
 from agentworld_node.access_file import AccessFile
@@ -42,9 +39,7 @@ async def lost(alone: MemoryWorld) -> HistoryMissing:
 
 
 @pytest.mark.parametrize("grown", [0, 20])
-async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
-    alone: MemoryWorld, lost: HistoryMissing, grown: int
-) -> None:
+async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(alone, lost, grown):
     if grown:
         await grow(alone, "v0", grown, prefix="y")
     config = alone.material.config("g0", roles=("gateway",))
@@ -59,9 +54,7 @@ async def test_a_node_refetches_its_snapshot_or_restarts_from_a_newer_one(
     assert (late.node.ledger.start_height > 13) == (grown > 0)
 
 
-async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key(
-    alone: MemoryWorld, lost: HistoryMissing, tmp_path: Path
-) -> None:
+async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key(alone, lost, tmp_path):
     policy, path = AccessPolicy(internal_key="a" * 64, peers="Members"), tmp_path / "access.json"
     path.write_text(policy.to_json())
     finder = alone.nodes["v0"].node.peer_finder
@@ -78,8 +71,8 @@ async def test_a_gateway_recovers_in_a_closed_network_only_with_the_internal_key
 
 
 async def test_recovery_without_peers_reports_a_remedy_and_leaves_the_log_unchanged(
-    alone: MemoryWorld, lost: HistoryMissing, monkeypatch: pytest.MonkeyPatch, text_snapshot: SnapshotAssertion
-) -> None:
+    alone, lost, monkeypatch, text_snapshot
+):
     config = alone.material.config("g0", roles=("gateway",))
     await alone.nodes["v0"].stop()
     log = files_below(Path(config.data_folder) / "log")

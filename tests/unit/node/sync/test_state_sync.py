@@ -1,11 +1,8 @@
 """State sync: a node starts from a peer's snapshot after verifying it, and skips peers that fail or lie."""
 
-from __future__ import annotations
-
 import asyncio
 import dataclasses
 from collections.abc import Callable
-from pathlib import Path
 from unittest.mock import AsyncMock
 
 import pytest
@@ -84,7 +81,7 @@ class Provider:
         return self.blobs.get(name)
 
 
-async def test_the_newest_offered_snapshot_is_used(it: Rig, chain: Chain) -> None:
+async def test_the_newest_offered_snapshot_is_used(it, chain):
     await Provider(chain, 9).join(it, "peer-a")
     newest = await Provider(chain, 12).join(it, "peer-b")
     await Provider(chain, 6).join(it, "peer-c")
@@ -95,7 +92,7 @@ async def test_the_newest_offered_snapshot_is_used(it: Rig, chain: Chain) -> Non
     assert it.ledger.chain == chain.state
 
 
-async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_support_it(it: Rig, chain: Chain) -> None:
+async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_support_it(it, chain):
     assert not await joining(it).start_from_peers()
     await it.peer("peer-old")
     await Provider(chain, 3).join(it, "peer-a")
@@ -103,7 +100,7 @@ async def test_state_sync_is_skipped_if_the_chain_is_short_or_peers_do_not_suppo
     assert it.ledger.height == 0
 
 
-async def test_a_busy_peer_is_retried(it: Rig, chain: Chain) -> None:
+async def test_a_busy_peer_is_retried(it, chain):
     busy = await Provider(chain, 12).join(it, "peer-a")
     answer = AsyncMock(side_effect=[Busy("too many requests"), encode(busy.offer)])
     busy.network.serve(GET_SNAPSHOT, answer)
@@ -112,7 +109,7 @@ async def test_a_busy_peer_is_retried(it: Rig, chain: Chain) -> None:
 
 
 @pytest.mark.parametrize("torn", few_of(["chunk", "manifest", "journal", "directory"]))
-async def test_a_blob_torn_by_a_crash_is_fetched_again(tmp_path: Path, chain: Chain, torn: str) -> None:
+async def test_a_blob_torn_by_a_crash_is_fetched_again(tmp_path, chain, torn):
     source = Provider(chain, 12)
     ledger = Ledger.open(tmp_path, chain.genesis)
     await ledger.store_blobs(source.blobs.values())
@@ -124,7 +121,7 @@ async def test_a_blob_torn_by_a_crash_is_fetched_again(tmp_path: Path, chain: Ch
         assert (it.ledger.height, source.served) == (12, 1)
 
 
-async def test_chunks_with_the_wrong_hash_are_refused(it: Rig, chain: Chain) -> None:
+async def test_chunks_with_the_wrong_hash_are_refused(it, chain):
     """The only peer lies, so state sync fails and the ledger stays empty."""
     liar = await Provider(chain, 12).join(it, "peer-a")
     for name in liar.chunks:
@@ -134,9 +131,7 @@ async def test_chunks_with_the_wrong_hash_are_refused(it: Rig, chain: Chain) -> 
 
 
 @pytest.mark.parametrize("others", [True, False])
-async def test_a_download_survives_a_disconnect_through_another_peer_or_a_retry(
-    it: Rig, chain: Chain, others: bool
-) -> None:
+async def test_a_download_survives_a_disconnect_through_another_peer_or_a_retry(it, chain, others):
     first = await Provider(chain, 12).join(it, "peer-a")
     second = await Provider(chain, 12 if others else 3).join(it, "peer-b")
     second.blobs = first.blobs if others else {}
@@ -184,9 +179,7 @@ def with_usurpers(offer: SnapshotOffer, provider: Provider) -> SnapshotOffer:
 
 
 @pytest.mark.parametrize("change", few_of([forged, without_snapshot, without_directories, with_usurpers], 2))
-async def test_an_invalid_offer_is_refused_cheaply_and_its_peer_is_banned(
-    it: Rig, chain: Chain, change: Callable[[SnapshotOffer, Provider], SnapshotOffer]
-) -> None:
+async def test_an_invalid_offer_is_refused_cheaply_and_its_peer_is_banned(it, chain, change):
     liar = await Provider(chain, 12).join(it, "peer-a")
     liar.offer = change(liar.offer, liar)
     role = joining(it)
@@ -220,7 +213,7 @@ async def join_late(world: MemoryWorld) -> RunningNode:
     return gateway
 
 
-async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_chain(alone: MemoryWorld) -> None:
+async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_chain(alone):
     await alone.start("v0")
     await grow(alone, "v0", 13)
     (joined,) = await alone.start("g0", roles=("gateway",), retain_snapshots=1)
@@ -237,7 +230,7 @@ async def test_a_new_gateway_starts_from_the_newest_snapshot_and_follows_the_cha
     assert 9 <= again.node.ledger.first_height <= 12, "it keeps as much as its snapshot spans"
 
 
-async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None:
+async def test_a_validator_started_from_a_snapshot_votes(tmp_path):
     material = Material(tmp_path, validators=("v0", "v1"), parameters=ALONE)
     material.write_genesis(make_genesis(("v0",), ALONE))
     async with memory_world(material, start=False) as world:
@@ -253,7 +246,7 @@ async def test_a_validator_started_from_a_snapshot_votes(tmp_path: Path) -> None
         await world.commit("v1", entered)  # needs the votes of both validators
 
 
-async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(it: Rig, chain: Chain) -> None:
+async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(it, chain):
     await Provider(chain, 9).join(it, "peer-a")
     await Provider(chain, 12).join(it, "peer-b")
     SlowDownloads(it.network).peer_rates["peer-b"] = 1
@@ -261,7 +254,7 @@ async def test_a_peer_that_trickles_its_offer_does_not_hold_up_the_start(it: Rig
     assert it.ledger.height == 9
 
 
-async def test_the_only_offer_is_awaited_however_slow_its_link_is(it: Rig, chain: Chain) -> None:
+async def test_the_only_offer_is_awaited_however_slow_its_link_is(it, chain):
     provider = await Provider(chain, 12).join(it, "peer-a")
     downloads = SlowDownloads(it.network, link_rate=len(encode(provider.offer)) / 20)
     starting = asyncio.create_task(joining(it).start_from_peers())
@@ -270,7 +263,7 @@ async def test_the_only_offer_is_awaited_however_slow_its_link_is(it: Rig, chain
     assert await starting
 
 
-async def test_membership_directories_are_fetched_together(it: Rig, chain: Chain) -> None:
+async def test_membership_directories_are_fetched_together(it, chain):
     directories = [chain.genesis.directory]
     for _ in range(5):
         directories.append(successor(directories[-1], DirectoryChanges()))
@@ -287,14 +280,14 @@ class TestAddingBlocksWithoutExecution:
             chain.commit()
         return chain
 
-    async def test_the_results_of_all_blocks_are_fetched_together(self, it: Rig, plain: Chain, chain: Chain) -> None:
+    async def test_the_results_of_all_blocks_are_fetched_together(self, it, plain, chain):
         (await Provider(chain, 12).join(it, "peer-a")).blobs = plain.blobs
         await joining(it).add(*plain.bundles)
         assert it.ledger.height == 10
         snapshots = sum(bundle.block.snapshot_ref is not None for bundle in plain.bundles)
         assert it.network.counters()["requests_sent"] <= 2 + 2 * snapshots < 10
 
-    async def test_no_results_are_fetched_for_a_forged_block(self, it: Rig, plain: Chain, chain: Chain) -> None:
+    async def test_no_results_are_fetched_for_a_forged_block(self, it, plain, chain):
         provider = await Provider(chain, 12).join(it, "peer-a")
         provider.blobs = dict(plain.blobs)
         last, junk = plain.bundles[-1], provider.put(b"junk")
@@ -304,7 +297,7 @@ class TestAddingBlocksWithoutExecution:
         assert it.ledger.height == 9
         assert not it.ledger.has_blob(junk)
 
-    async def test_the_blocks_before_a_missing_result_are_committed(self, it: Rig, chain: Chain) -> None:
+    async def test_the_blocks_before_a_missing_result_are_committed(self, it, chain):
         provider = await Provider(chain, 12).join(it, "peer-a")
         del provider.blobs[result_refs(chain.bundles[7].block)[-1].blob_hash]
         with pytest.raises(AgentWorldError, match="not found"):

@@ -1,7 +1,5 @@
 """Tests of ``sleep_aligned``, which makes periodic tasks wake up together."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
@@ -10,7 +8,7 @@ from agentworld_node.util.aio import TICK_SECONDS, sleep_aligned
 
 
 @pytest.mark.parametrize("seconds", [TICK_SECONDS, 1.0, 2.0, 15.0])
-async def test_aligned_sleepers_wake_together_within_half_a_tick_of_their_delay(seconds: float) -> None:
+async def test_aligned_sleepers_wake_together_within_half_a_tick_of_their_delay(seconds):
     loop = asyncio.get_running_loop()
     woken: set[float] = set()
 
@@ -25,7 +23,7 @@ async def test_aligned_sleepers_wake_together_within_half_a_tick_of_their_delay(
     assert len(woken) <= 2
 
 
-async def test_delay_shorter_than_a_tick_is_not_aligned() -> None:
+async def test_delay_shorter_than_a_tick_is_not_aligned():
     loop = asyncio.get_running_loop()
     began = loop.time()
     await sleep_aligned(0.01)

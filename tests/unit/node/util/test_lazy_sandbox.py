@@ -1,10 +1,7 @@
 """A node tries its engine when it starts, and creates its sandbox when its world has a module."""
 
-from __future__ import annotations
-
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 import wasmtime
@@ -17,7 +14,7 @@ from tests.unit.sandbox.wat import LIMITS, module
 pytestmark = pytest.mark.quick
 
 
-def test_lazy_sandbox_loads_and_calls_a_module(tmp_path: Path) -> None:
+def test_lazy_sandbox_loads_and_calls_a_module(tmp_path):
     sandbox, code = LazySandbox(tmp_path), module()
     artifact = content_id(code)
     assert not sandbox.has(artifact)
@@ -49,8 +46,8 @@ def test_a_broken_engine_is_reported_at_the_start(tmp_path, monkeypatch, caplog,
     ids=["machine", "pod", "no cache"],
 )
 def test_only_a_node_without_a_lasting_user_cache_compiles_into_its_data_directory(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, environment: dict[str, str], expected: str
-) -> None:
+    tmp_path, monkeypatch, environment, expected
+):
     for name, value in {"XDG_CACHE_HOME": str(tmp_path / "cache"), **environment}.items():
         monkeypatch.setenv(name, value)
     LazySandbox(tmp_path / "data").check(module(), ("reduce",))
@@ -58,7 +55,7 @@ def test_only_a_node_without_a_lasting_user_cache_compiles_into_its_data_directo
 
 
 @pytest.mark.slow
-def test_importing_the_node_does_not_import_optional_dependencies() -> None:
+def test_importing_the_node_does_not_import_optional_dependencies():
     program = """
 import sys
 import agentworld_node.api.server, agentworld_cli.foreground, agentworld_node.util.lazy_sandbox

@@ -1,11 +1,8 @@
 """``Spawner`` starts tasks while its task group is open, and silently drops them once the group shuts down."""
 
-from __future__ import annotations
-
 import asyncio
 
 import pytest
-from syrupy.assertion import SnapshotAssertion
 
 from agentworld_node.util.aio import Spawner
 
@@ -14,7 +11,7 @@ class _Stopped(Exception):
     pass
 
 
-async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
+async def test_spawn_during_or_after_shutdown_is_ignored():
     spawner, began = Spawner(), []
 
     async def work() -> None:
@@ -40,7 +37,7 @@ async def test_spawn_during_or_after_shutdown_is_ignored() -> None:
     assert began == []
 
 
-async def test_spawn_before_open_raises(text_snapshot: SnapshotAssertion) -> None:
+async def test_spawn_before_open_raises(text_snapshot):
     async def work() -> None: ...
 
     with pytest.raises(RuntimeError) as caught:

@@ -1,12 +1,9 @@
 """A SQLite library that is too old is refused with the cause and a remedy."""
 
-from __future__ import annotations
-
 import re
 import sqlite3
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from typer.testing import CliRunner
@@ -25,7 +22,7 @@ def rhel_8(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.usefixtures("rhel_8")
-def test_no_file_is_opened_with_an_old_sqlite(tmp_path: Path) -> None:
+def test_no_file_is_opened_with_an_old_sqlite(tmp_path):
     with pytest.raises(Unsupported, match=r"SQLite 3\.26\.0.*3\.34"):
         WorldFile(tmp_path / "world.sqlite").close()
     assert list(tmp_path.iterdir()) == []
@@ -33,9 +30,7 @@ def test_no_file_is_opened_with_an_old_sqlite(tmp_path: Path) -> None:
 
 @pytest.mark.usefixtures("rhel_8")
 @pytest.mark.parametrize("command", [("up",), ("up", "--detach"), ("dev", "rules.py")])
-def test_no_world_is_created_with_an_old_sqlite(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
-) -> None:
+def test_no_world_is_created_with_an_old_sqlite(tmp_path, monkeypatch, command):
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("XDG_DATA_HOME", str(tmp_path / "home"))
     for name in ("AGENTWORLD_DATA", "AGENTWORLD_GATEWAY"):
@@ -48,7 +43,7 @@ def test_no_world_is_created_with_an_old_sqlite(
     assert re.search(r"SQLite 3\.26\.0.*3\.34", " ".join(result.output.split()))
 
 
-def test_a_rejected_statement_is_not_blamed_on_the_disk(tmp_path: Path) -> None:
+def test_a_rejected_statement_is_not_blamed_on_the_disk(tmp_path):
     with (
         WorldFile(tmp_path / "world.sqlite") as world,
         pytest.raises(StorageFailed) as raised,
@@ -64,6 +59,6 @@ def run_python(code: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, capture_output=True, text=True, timeout=120, check=False)
 
 
-def test_a_python_that_was_built_against_older_headers_works() -> None:
+def test_a_python_that_was_built_against_older_headers_works():
     done = run_python("import sqlite3; del sqlite3.SQLITE_IOERR_CORRUPTFS; import agentworld_node.storage.sqlite_file")
     assert done.returncode == 0, done.stderr

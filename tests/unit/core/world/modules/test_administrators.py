@@ -3,8 +3,6 @@
 A party may grant capabilities or resources, set policies and settle effects alone only if a proposal has named it.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

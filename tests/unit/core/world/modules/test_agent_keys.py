@@ -1,7 +1,5 @@
 """Agents replace their own keys, and governance assigns keys and bans agents."""
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """Actions are atomic from protocol version 1 on: a refusal reverts the changes of the kernel and of all modules."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -64,7 +62,7 @@ def caught(world: GovernedWorld) -> bytes | None:
     return None if record is None else record.state
 
 
-def test_a_denial_reverts_the_changes_of_earlier_modules() -> None:
+def test_a_denial_reverts_the_changes_of_earlier_modules():
     world = a_lake(lake=(catch, BEFORE), weir=(fence, BEFORE))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("denied", "weir denies it: closed")
@@ -76,14 +74,14 @@ def test_a_denial_reverts_the_changes_of_earlier_modules() -> None:
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_in_version_0_a_denial_keeps_the_changes_of_earlier_modules() -> None:
+def test_in_version_0_a_denial_keeps_the_changes_of_earlier_modules():
     world = a_lake(rules=0, lake=(without_result, BEFORE), weir=(fence, BEFORE))
     assert fish(world).receipts[0].code == "denied"
     assert caught(world) == b"1"
 
 
 @pytest.mark.parametrize("stage", [BEFORE, AFTER])
-def test_a_module_can_refuse_an_action_with_a_reason_at_both_stages(stage: list[dict[str, Any]]) -> None:
+def test_a_module_can_refuse_an_action_with_a_reason_at_both_stages(stage):
     world = a_lake(boat=(full, stage), lake=(catch, BEFORE))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("denied", "boat refuses it: the boat is full")
@@ -92,7 +90,7 @@ def test_a_module_can_refuse_an_action_with_a_reason_at_both_stages(stage: list[
     assert kinds(result) == ["action.rejected"]
 
 
-def test_a_refusal_without_a_reason_names_only_the_module() -> None:
+def test_a_refusal_without_a_reason_names_only_the_module():
     def silent(given: dict[str, Any]) -> Any:
         verdict = {"action_id": given["action"]["action_id"], "verdict": "deny"}
         return {"emits": [{"kind": "rule.decision", "payload": verdict}]}
@@ -101,14 +99,14 @@ def test_a_refusal_without_a_reason_names_only_the_module() -> None:
     assert fish(a_lake(boat=(lambda _given: {"refuse": ""}, AFTER))).receipts[0].message == "boat refuses it"
 
 
-def test_the_receipt_contains_the_results_of_modules() -> None:
+def test_the_receipt_contains_the_results_of_modules():
     world = a_lake(lake=(catch, AFTER), port=(lambda _given: {"result": {"ships": 2}}, BEFORE))
     assert fish(world, 3).receipts[0].results == {"lake": 3, "port": {"ships": 2}}
     assert fish(world).receipts[0].results == {"lake": 4, "port": {"ships": 2}}
     assert world.move("ada").receipts[0].results is None
 
 
-def test_the_size_of_a_result_is_limited() -> None:
+def test_the_size_of_a_result_is_limited():
     world = a_lake(lake=(lambda given: {"result": "x" * given["action"]["payload"]["fish"]}, AFTER))
     most = MAX_RESULT_BYTES - len(encode_value("x" * 1000)) + 1000
     assert fish(world, most).receipts[0].ok
@@ -116,7 +114,7 @@ def test_the_size_of_a_result_is_limited() -> None:
     assert fish(world, most + 1).receipts[0].message == message
 
 
-def test_an_action_that_the_kernel_refuses_changes_no_module() -> None:
+def test_an_action_that_the_kernel_refuses_changes_no_module():
     world = a_lake()
     world.install(
         "post", lambda _given: {"new_state": b"1"}, kind="reducer", subscriptions=[{"action_kinds": ["message.send"]}]
@@ -125,7 +123,7 @@ def test_an_action_that_the_kernel_refuses_changes_no_module() -> None:
     assert ModuleStateRecord.read(world.tree, "post") is None
 
 
-def test_a_module_failure_refuses_a_custom_action() -> None:
+def test_a_module_failure_refuses_a_custom_action():
     world = a_lake(broken=(failing("trap"), AFTER), lake=(catch, AFTER))
     result = fish(world)
     assert (result.receipts[0].code, result.receipts[0].message) == ("rule_failed", "broken failed: trap")
@@ -141,14 +139,14 @@ def test_a_module_failure_refuses_a_custom_action() -> None:
         (" \n", "trap"),
     ],
 )
-def test_the_receipt_contains_the_failure_text_of_the_module(text: str, says: str) -> None:
+def test_the_receipt_contains_the_failure_text_of_the_module(text, says):
     result = fish(a_lake(shop=(failing("trap", text), AFTER)))
     assert result.receipts[0].message == f"shop failed: {says}"
     assert payload_of(result, "module.call_failed")["detail"] == says.replace("trap", "")
     assert encode(ReceiptList(result.receipts))
 
 
-def test_in_version_0_a_failure_does_not_refuse_the_action_and_has_no_text() -> None:
+def test_in_version_0_a_failure_does_not_refuse_the_action_and_has_no_text():
     result = fish(a_lake(rules=0, shop=(failing("trap", "no such shop"), AFTER)))
     assert result.receipts[0].ok
     assert payload_of(result, "module.call_failed")["detail"] == ""
@@ -164,7 +162,7 @@ KERNEL_ACTIONS: dict[str, dict[str, Any]] = {
 
 @pytest.mark.parametrize("stage", ["pre_action", "post_action"])
 @pytest.mark.parametrize("kind", KERNEL_ACTIONS)
-def test_a_module_failure_refuses_a_built_in_action(kind: str, stage: str) -> None:
+def test_a_module_failure_refuses_a_built_in_action(kind, stage):
     says = 'File "town.py", line 9, in near: AttributeError: no dist'
     world = a_lake()
     world.install("town", failing("trap", says), subscriptions=[{"action_kinds": [kind], "stage": stage}])
@@ -177,14 +175,14 @@ def test_a_module_failure_refuses_a_built_in_action(kind: str, stage: str) -> No
     assert changed == ({b"meta"} if kind == "agent.register" else {b"meta", b"nonce"})
 
 
-def test_a_module_failure_on_an_event_does_not_refuse_the_action() -> None:
+def test_a_module_failure_on_an_event_does_not_refuse_the_action():
     world = a_lake()
     world.install("listener", failing("trap"), subscriptions=[{"event_kinds": ["agent.moved"]}])
     result = world.move("ada")
     assert (result.receipts[0].ok, kinds(result)) == (True, ["agent.moved", "module.call_failed"])
 
 
-def test_in_earlier_versions_only_a_failing_rule_module_refuses_a_built_in_action() -> None:
+def test_in_earlier_versions_only_a_failing_rule_module_refuses_a_built_in_action():
     world = a_lake(rules=FAILURES_REFUSE - 1)
     world.install("scenery", failing("trap"), subscriptions=[{"action_kinds": ["agent.move"], "stage": "post_action"}])
     assert world.move("ada").receipts[0].ok
@@ -194,7 +192,7 @@ def test_in_earlier_versions_only_a_failing_rule_module_refuses_a_built_in_actio
     assert world.move("ada").receipts[0].code == "rule_failed"
 
 
-def test_no_module_can_block_a_registration_with_a_governance_key() -> None:
+def test_no_module_can_block_a_registration_with_a_governance_key():
     world = a_lake()
     entry = [{"action_kinds": ["agent.register"], "stage": "post_action"}]
     world.install("door", lambda _given: {"refuse": "the door is closed"}, subscriptions=entry)
@@ -203,7 +201,7 @@ def test_no_module_can_block_a_registration_with_a_governance_key() -> None:
     assert world.codes(world.signed("deputy", "agent.register", {}, key=APPROVER)) == ["ok"]
 
 
-def test_governance_can_deactivate_a_module_that_fails_every_action() -> None:
+def test_governance_can_deactivate_a_module_that_fails_every_action():
     world = a_lake()
     everything = [{"action_kinds": ["*"], "stage": stage} for stage in ("pre_action", "post_action")]
     world.install("law", failing("trap"), subscriptions=everything)
@@ -213,7 +211,7 @@ def test_governance_can_deactivate_a_module_that_fails_every_action() -> None:
     assert world.move("ada").receipts[0].ok
 
 
-def test_a_refused_action_is_not_charged_its_cost() -> None:
+def test_a_refused_action_is_not_charged_its_cost():
     def toll(given: dict[str, Any]) -> Any:
         verdict = {"action_id": given["action"]["action_id"], "verdict": "allow", "cost": {"coins": 2}}
         return {"emits": [{"kind": "rule.decision", "payload": verdict}]}
@@ -224,7 +222,7 @@ def test_a_refused_action_is_not_charged_its_cost() -> None:
     assert ResourceRecord.read(world.tree, "ada", "coins") == ResourceRecord(5)
 
 
-def test_exceeding_the_call_rate_of_a_module_marks_the_step_as_exhausted() -> None:
+def test_exceeding_the_call_rate_of_a_module_marks_the_step_as_exhausted():
     world = a_lake()
     world.install("lake", catch, kind="reducer", subscriptions=AFTER, limits={**LIMITS, "max_call_rate": 2})
     result = world.step(*[world.signed("ada", "lake.fish", {"fish": 1}) for _ in range(3)])
@@ -233,7 +231,7 @@ def test_exceeding_the_call_rate_of_a_module_marks_the_step_as_exhausted() -> No
     assert not world.step(*[world.signed("ada", "lake.fish", {"fish": 1}) for _ in range(2)]).exhausted
 
 
-def test_the_decision_event_of_a_refused_action_reaches_only_other_modules() -> None:
+def test_the_decision_event_of_a_refused_action_reaches_only_other_modules():
     heard: list[tuple[str, str]] = []
 
     def listening(given: dict[str, Any]) -> Any:
@@ -252,7 +250,7 @@ def test_the_decision_event_of_a_refused_action_reaches_only_other_modules() -> 
 
 
 @pytest.mark.parametrize("seed", few_of(range(20), 2, 6))
-def test_a_refused_action_changes_only_the_meta_and_nonce_records(seed: int) -> None:
+def test_a_refused_action_changes_only_the_meta_and_nonce_records(seed):
     crowd = RandomBlocks(seed, FakeSandbox(), rules=MAX_PROTOCOL_VERSION)
     refused = 0
     for _ in range(60):

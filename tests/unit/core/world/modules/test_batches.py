@@ -1,7 +1,5 @@
 """Batched module calls reduce the cost of a step, and give the same events, receipts and state as single calls."""
 
-from __future__ import annotations
-
 import functools
 import os
 import subprocess
@@ -93,13 +91,13 @@ def compare_with_single_calls(
     return worlds[0]
 
 
-def test_one_batch_call_handles_all_actions_of_a_block_after_the_first() -> None:
+def test_one_batch_call_handles_all_actions_of_a_block_after_the_first():
     world = compare_with_single_calls(append_payload, lambda world: world.step(*moves(world, 40)))
     assert [call.entry for call in world.sandbox.calls] == ["reduce", "reduce_batch"]
     assert batch_sizes(world.sandbox.calls) == [0, 39]
 
 
-def test_a_batch_input_contains_the_shared_context_and_the_state_only_once() -> None:
+def test_a_batch_input_contains_the_shared_context_and_the_state_only_once():
     world = a_world(append_payload)
     actions = moves(world, 3)
     world.step(*actions)
@@ -124,7 +122,7 @@ def test_a_batch_input_contains_the_shared_context_and_the_state_only_once() -> 
 
 @pytest.mark.parametrize("stage", ["pre_action", "post_action"])
 @pytest.mark.parametrize("kind", ["reducer", "pure"])
-def test_refused_actions_within_a_batch_do_not_affect_the_other_actions(stage: str, kind: str) -> None:
+def test_refused_actions_within_a_batch_do_not_affect_the_other_actions(stage, kind):
     def program(given: dict[str, Any]) -> Any:
         if kind == "reducer":
             return append_payload(given)
@@ -144,7 +142,7 @@ def test_refused_actions_within_a_batch_do_not_affect_the_other_actions(stage: s
     assert max(batch_sizes(world.sandbox.calls)) > 1
 
 
-def test_queued_events_are_delivered_in_batches() -> None:
+def test_queued_events_are_delivered_in_batches():
     def speak(_given: dict[str, Any]) -> Any:
         return {"emits": [{"kind": "talk.a", "payload": number} for number in range(4)]}
 
@@ -180,7 +178,7 @@ def test_queued_events_are_delivered_in_batches() -> None:
         lambda answers: [answers],
     ], 3),
 )  # fmt: skip
-def test_a_malformed_batch_output_falls_back_to_single_calls(answer: Any) -> None:
+def test_a_malformed_batch_output_falls_back_to_single_calls(answer):
     def act(world: GovernedWorld) -> StepResult:
         artifact = next(iter(world.sandbox.programs))
         world.sandbox.rewrite_batch[artifact] = answer if callable(answer) else lambda _answers: answer
@@ -194,7 +192,7 @@ def test_a_malformed_batch_output_falls_back_to_single_calls(answer: Any) -> Non
 
 
 @pytest.mark.parametrize("reason", ["out_of_fuel", "trap", "invalid_output", "output_too_large"])
-def test_a_failing_item_does_not_fail_the_rest_of_the_batch(reason: str) -> None:
+def test_a_failing_item_does_not_fail_the_rest_of_the_batch(reason):
     def program(given: dict[str, Any]) -> Any:
         if given["action"]["payload"]["to"][0] == 5:
             raise CallFailed(reason, reason)
@@ -208,7 +206,7 @@ def test_a_failing_item_does_not_fail_the_rest_of_the_batch(reason: str) -> None
 
 
 @pytest.mark.parametrize("output", [b"\xff", {"more": 1}, {"new_state": bytes(61 * 1024)}])
-def test_an_invalid_output_does_not_fail_the_rest_of_the_batch(output: Any) -> None:
+def test_an_invalid_output_does_not_fail_the_rest_of_the_batch(output):
     limits = {**BATCH_LIMITS, "max_output_bytes": 128 * 1024}
 
     def program(given: dict[str, Any]) -> Any:
@@ -218,7 +216,7 @@ def test_an_invalid_output_does_not_fail_the_rest_of_the_batch(output: Any) -> N
     assert [event.kind for event in world.events].count("module.call_failed") == 1
 
 
-def test_the_state_of_an_output_with_a_denied_effect_does_not_reach_later_items() -> None:
+def test_the_state_of_an_output_with_a_denied_effect_does_not_reach_later_items():
     effect = {"effects": [{"kind": "mail.send", "params": 1, "cap_ref": "post"}]}
 
     def program(given: dict[str, Any]) -> Any:
@@ -229,7 +227,7 @@ def test_the_state_of_an_output_with_a_denied_effect_does_not_reach_later_items(
     assert [event.kind for event in world.events].count("module.call_failed") == 3
 
 
-def test_a_module_may_return_outputs_for_only_a_prefix_of_the_batch() -> None:
+def test_a_module_may_return_outputs_for_only_a_prefix_of_the_batch():
     def act(world: GovernedWorld) -> StepResult:
         artifact = next(iter(world.sandbox.programs))
         world.sandbox.rewrite_batch[artifact] = lambda answers: answers[:3]
@@ -239,7 +237,7 @@ def test_a_module_may_return_outputs_for_only_a_prefix_of_the_batch() -> None:
     assert batch_sizes(world.sandbox.calls) == [0, 11, 3, 5, 2]
 
 
-def test_batching_gives_the_same_result_if_another_module_denies_or_overrides_actions() -> None:
+def test_batching_gives_the_same_result_if_another_module_denies_or_overrides_actions():
     def bend(given: dict[str, Any]) -> Any:
         x = given["action"]["payload"]["to"][0]
         decision = {"action_id": given["action"]["action_id"], "verdict": "deny" if x == 4 else "modify"}
@@ -255,16 +253,14 @@ def test_batching_gives_the_same_result_if_another_module_denies_or_overrides_ac
     compare_with_single_calls(append_payload, act, subscriptions=after)
 
 
-def test_each_item_of_a_batch_counts_against_the_call_rate() -> None:
+def test_each_item_of_a_batch_counts_against_the_call_rate():
     limits = {**BATCH_LIMITS, "max_call_rate": 5}
     world = compare_with_single_calls(append_payload, lambda world: world.step(*moves(world, 12)), limits=limits)
     assert [event.kind for event in world.events].count("module.state_updated") == 5
     assert [event.kind for event in world.events].count("module.call_failed") == 1
 
 
-def test_a_batch_is_charged_the_fuel_it_used_and_a_failed_batch_its_whole_limit(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_a_batch_is_charged_the_fuel_it_used_and_a_failed_batch_its_whole_limit(monkeypatch):
     monkeypatch.setattr(execution, "STEP_FUEL", 2 * BATCH_LIMITS["max_gas"])
     world = a_world(append_payload)
     result = world.step(*moves(world, 12))
@@ -280,14 +276,14 @@ def test_a_batch_is_charged_the_fuel_it_used_and_a_failed_batch_its_whole_limit(
 
 @pytest.mark.parametrize("rules", [0, MAX_PROTOCOL_VERSION])
 @pytest.mark.parametrize("seed", few_of(range(SEEDS), 1, 3))
-def test_random_blocks_give_the_same_result_with_and_without_batches(seed: int, rules: int) -> None:
+def test_random_blocks_give_the_same_result_with_and_without_batches(seed, rules):
     batched, calls = cached_digest_of(seed, rules=rules)
     single, more = cached_digest_of(seed, batches=False, rules=rules)
     assert batched == single
     assert calls < more
 
 
-def test_random_blocks_give_the_same_result_in_another_process() -> None:
+def test_random_blocks_give_the_same_result_in_another_process():
     mine = "".join(
         f"{seed} {' '.join(map(str, cached_digest_of(seed, rules=0)))}\n" for seed in range(SUBPROCESS_SEEDS)
     )
@@ -318,9 +314,7 @@ def _skips_in_a_reducer(window: BatchWindow, trigger: Any, _state: bytes) -> int
 
 
 @pytest.mark.parametrize("mutant", [_ignores_trigger_and_state, _ignores_state, _skips_in_a_reducer])
-def test_random_blocks_detect_a_planted_bug_that_uses_a_stale_batch_output(
-    mutant: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_random_blocks_detect_a_planted_bug_that_uses_a_stale_batch_output(mutant, monkeypatch):
     def is_detected(seed: int) -> bool:
         single, _ = cached_digest_of(seed, batches=False, rules=0)
         with monkeypatch.context() as patch:
@@ -330,9 +324,7 @@ def test_random_blocks_detect_a_planted_bug_that_uses_a_stale_batch_output(
     assert any(map(is_detected, range(SEEDS)))
 
 
-def test_the_comparison_detects_a_planted_bug_that_builds_on_a_failed_output(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
+def test_the_comparison_detects_a_planted_bug_that_builds_on_a_failed_output(monkeypatch):
     def program(given: dict[str, Any]) -> Any:
         return (
             {**append_payload(given), "more": 1} if given["action"]["payload"]["to"][0] == 5 else append_payload(given)
@@ -375,7 +367,7 @@ def store_and_use_batch(window: BatchWindow, count: int, *, used: int) -> None:
     assert window.take_output(trigger(5000), b"") is None
 
 
-def test_the_first_call_is_single_and_its_cost_determines_the_batch_size() -> None:
+def test_the_first_call_is_single_and_its_cost_determines_the_batch_size():
     window = a_window(max_gas=1000)
     assert planned_size(window) == 1
     window.record_single_call(fuel=50, output_bytes=10)
@@ -388,7 +380,7 @@ def test_the_first_call_is_single_and_its_cost_determines_the_batch_size() -> No
     assert planned_size(window) == 1
 
 
-def test_the_inputs_of_a_batch_take_at_most_a_quarter_of_the_memory_limit() -> None:
+def test_the_inputs_of_a_batch_take_at_most_a_quarter_of_the_memory_limit():
     window = a_window(max_mem_bytes=65536)
     window.record_single_call(fuel=1, output_bytes=1)
     size = len(trigger(300).encoded)
@@ -398,7 +390,7 @@ def test_the_inputs_of_a_batch_take_at_most_a_quarter_of_the_memory_limit() -> N
     assert planned_size(window) in (9, 10)
 
 
-def test_unused_outputs_shrink_the_next_batch_and_a_fully_used_batch_doubles_it() -> None:
+def test_unused_outputs_shrink_the_next_batch_and_a_fully_used_batch_doubles_it():
     window = a_window()
     window.record_single_call(fuel=1, output_bytes=1)
     store_and_use_batch(window, 64, used=64)
@@ -413,7 +405,7 @@ def test_unused_outputs_shrink_the_next_batch_and_a_fully_used_batch_doubles_it(
     assert planned_size(window) == 1
 
 
-def test_at_worst_about_half_of_the_requested_outputs_are_wasted() -> None:
+def test_at_worst_about_half_of_the_requested_outputs_are_wasted():
     window = a_window()
     window.record_single_call(fuel=1, output_bytes=1)
     asked = used = 0
@@ -431,7 +423,7 @@ def test_at_worst_about_half_of_the_requested_outputs_are_wasted() -> None:
 # Manifest fields and output format
 
 
-def test_max_batch_requires_a_batch_export_and_has_an_upper_limit() -> None:
+def test_max_batch_requires_a_batch_export_and_has_an_upper_limit():
     document = manifest("mod", "ab" * 32, limits=BATCH_LIMITS)
     assert parse_manifest(document).batch_entry == "call_batch"
     with pytest.raises(InvalidField, match="must name call_batch"):
@@ -446,7 +438,7 @@ def test_max_batch_requires_a_batch_export_and_has_an_upper_limit() -> None:
     assert [error["code"] for error in world.report(number)["errors"]] == ["LIMITS_EXCEEDED"]
 
 
-def test_a_module_without_max_batch_gets_only_single_calls_and_no_such_limit_in_its_input() -> None:
+def test_a_module_without_max_batch_gets_only_single_calls_and_no_such_limit_in_its_input():
     assert "max_batch" not in ModuleLimits(max_gas=1).to_value()
     assert ModuleLimits(max_batch=2).to_value()["max_batch"] == 2
     world = a_world(append_payload, limits={**BATCH_LIMITS, "max_batch": 0})
@@ -454,7 +446,7 @@ def test_a_module_without_max_batch_gets_only_single_calls_and_no_such_limit_in_
     assert batch_sizes(world.sandbox.calls) == [0] * 5
 
 
-def test_a_batch_output_must_be_a_canonical_cbor_list_within_the_count_limit() -> None:
+def test_a_batch_output_must_be_a_canonical_cbor_list_within_the_count_limit():
     assert split_batch_output(encode_value([b"a", b""]), max_count=2) == [b"a", b""]
     assert split_batch_output(encode_value([b"a", b"b"]), max_count=1) is None
     for size in (0, 1, 23, 24, 255, 256, 65_535, 65_536):

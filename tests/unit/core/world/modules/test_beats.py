@@ -1,7 +1,5 @@
 """Beats: periodic timer events, which the kernel emits only while a module subscribes to them."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

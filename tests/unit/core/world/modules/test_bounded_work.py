@@ -1,7 +1,5 @@
 """The work of routing actions and events to modules is linear in the input, or is charged as fuel."""
 
-from __future__ import annotations
-
 import itertools
 from typing import Any
 
@@ -75,7 +73,7 @@ def test_all_short_globs_match_as_in_released_versions():
 
 
 @given(st.lists(st.tuples(st.sampled_from("a*?.[\\\n$é😀"), st.text("a*?.[\\\n$é😀", max_size=2)), max_size=12))
-def test_globs_with_special_characters_match_as_in_released_versions(parts: list[tuple[str, str]]):
+def test_globs_with_special_characters_match_as_in_released_versions(parts):
     pattern = "".join(character for character, _ in parts)
     text = "".join(filling if character in "*?" else character for character, filling in parts)
     for candidate in (text, text + "\n", text[1:]):
@@ -83,7 +81,7 @@ def test_globs_with_special_characters_match_as_in_released_versions(parts: list
 
 
 @pytest.mark.parametrize("pattern", ["*" + "a" * 100 + "b", "*" + "a?" * 50 + "b*"], ids=["suffix", "wildcards"])
-def test_a_glob_does_not_step_through_the_text_in_python(pattern: str):
+def test_a_glob_does_not_step_through_the_text_in_python(pattern):
     glob_matches(pattern, "a")
     assert count_lines(lambda: glob_matches(pattern, "a" * MAX_GLOB_TEXT)) < 100
 
@@ -96,7 +94,7 @@ PATTERNS = st.one_of(KINDS, st.sampled_from(["*", "a*", "a.*", "a.b*", "b*", "st
 
 @settings(max_examples=30, deadline=None)
 @given(st.lists(st.lists(PATTERNS, min_size=1, max_size=3), min_size=1, max_size=4), st.lists(KINDS, min_size=1))
-def test_the_subscription_index_finds_exactly_the_matching_subscriptions(patterns: list[list[str]], names: list[str]):
+def test_the_subscription_index_finds_exactly_the_matching_subscriptions(patterns, names):
     events = [{"event_kinds": some, "filters": [{"path": "", "eq": number}]} for number, some in enumerate(patterns)]
     table = create_table([*events, *({"action_kinds": some} for some in patterns)])
     expected = [
@@ -124,7 +122,7 @@ def test_looking_up_a_new_kind_does_not_visit_every_pattern():
 
 
 @pytest.mark.parametrize("max_batch", [0, 64], ids=["single calls", "batches"])
-def test_looking_ahead_past_overridden_actions_is_linear_in_the_block(max_batch: int):
+def test_looking_ahead_past_overridden_actions_is_linear_in_the_block(max_batch):
     def override(given: dict[str, Any]) -> Any:
         instead = {"kind": "lake.fish", "payload": {}}
         decision = {"action_id": given["action"]["action_id"], "verdict": "modify", "override_action": instead}
@@ -186,7 +184,7 @@ def test_a_changed_object_is_encoded_only_once_however_often_modules_read_it():
     ],
     ids=["filtered out", "above the call rate"],
 )
-def test_a_deadline_interrupts_routing_that_makes_no_calls(subscription: dict[str, Any], max_call_rate: int):
+def test_a_deadline_interrupts_routing_that_makes_no_calls(subscription, max_call_rate):
     world = create_world()
     burst = {"emits": [{"kind": "echo.said", "payload": 0}] * 64}
     world.install("echo", lambda _: burst, subscriptions=[{"event_kinds": ["agent.moved"]}], limits=MANY_CALLS)

@@ -1,7 +1,5 @@
 """The maximum state size, object deletion, and refused actions of unregistered actors."""
 
-from __future__ import annotations
-
 import dataclasses
 import random
 from typing import Any
@@ -67,7 +65,7 @@ def records(world: GovernedWorld) -> dict[bytes, bytes]:
     return {key: value for key, value in world.tree.items() if key != b"meta"}
 
 
-def test_the_state_size_matches_a_recount_after_edits_and_after_a_restore() -> None:
+def test_the_state_size_matches_a_recount_after_edits_and_after_a_restore():
     rng, tree, content = random.Random(1), Tree.empty(), {}
     for _ in range(60):
         prefix = rng.choice([b"a/", b"ab/", b"object/long-common-prefix/"])
@@ -79,7 +77,7 @@ def test_the_state_size_matches_a_recount_after_edits_and_after_a_restore() -> N
     assert state_size(restore_snapshot(snapshot.manifest, snapshot.blobs.__getitem__)) == state_size(tree)
 
 
-def test_a_draft_tracks_the_size_through_changes_and_undo() -> None:
+def test_a_draft_tracks_the_size_through_changes_and_undo():
     rng, draft = random.Random(2), MeteredDraft(create_world().tree, limit=LIMIT)
     for _ in range(200):
         draft.mark()
@@ -93,7 +91,7 @@ def test_a_draft_tracks_the_size_through_changes_and_undo() -> None:
 
 
 @pytest.mark.parametrize("kind", ["agents", "objects", "mail", "rows"])
-def test_small_records_fill_the_state_up_to_its_limit(kind: str) -> None:
+def test_small_records_fill_the_state_up_to_its_limit(kind):
     world = create_world()
     install_echo(world)
 
@@ -112,7 +110,7 @@ def test_small_records_fill_the_state_up_to_its_limit(kind: str) -> None:
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_deleting_an_object_frees_space_within_the_same_block() -> None:
+def test_deleting_an_object_frees_space_within_the_same_block():
     world = create_world()
     assert create_objects(world, "big", count=4, size=16_000) == ["ok", "ok", "ok", "state_full"]
     create = ("ada", "object.create", {"object_id": "new", "data": "x" * 16_000})
@@ -123,7 +121,7 @@ def test_deleting_an_object_frees_space_within_the_same_block() -> None:
     assert "agentworld proposal state-limit" in receipts[0].message
 
 
-def test_a_full_world_accepts_every_action_that_adds_no_data() -> None:
+def test_a_full_world_accepts_every_action_that_adds_no_data():
     world = create_world()
     install_echo(world)
     assert world.do("ada", "echo.say", {"rows": {"t/a": "long", "t/b": 1}, "new_state": b"long"}).ok
@@ -142,7 +140,7 @@ def test_a_full_world_accepts_every_action_that_adds_no_data() -> None:
     assert state_size(world.tree) > LIMIT
 
 
-def test_a_full_world_refuses_every_action_that_adds_data() -> None:
+def test_a_full_world_refuses_every_action_that_adds_data():
     world = create_world()
     world.do(AUTHOR, "capability.grant", {"capability": "post", "kinds": ["mail.*"], "expires_tick": 0})
     policy = {"effect": "mail.*", "module": "echo", "decision": "allow", "reason": ""}
@@ -163,7 +161,7 @@ def test_a_full_world_refuses_every_action_that_adds_data() -> None:
     assert all(key.startswith(b"nonce/") for key, _ in records(world).items() - before.items())
 
 
-def test_a_beat_cannot_grow_a_full_state() -> None:
+def test_a_beat_cannot_grow_a_full_state():
     world = create_world()
     overfill(world)
     subscriptions = [{"event_kinds": ["step.beat"]}]
@@ -174,7 +172,7 @@ def test_a_beat_cannot_grow_a_full_state() -> None:
     assert not list(world.tree.items(b"row/"))
 
 
-def test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world() -> None:
+def test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world():
     world = create_world()
     overfill(world)
     assert world.codes(world.signed("second", "agent.register", {}, key=APPROVER)) == ["ok"]
@@ -191,28 +189,26 @@ def test_governance_can_register_a_helper_and_raise_the_limit_of_a_full_world() 
 
 
 @pytest.mark.parametrize("limit", [0, MIN_STATE_LIMIT - 1, 2**41, "1Gi", True])
-def test_an_invalid_limit_fails_the_dry_run_only_from_version_4_on(limit: Any) -> None:
+def test_an_invalid_limit_fails_the_dry_run_only_from_version_4_on(limit):
     for rules, code in ((3, ""), (4, "shadow_failed")):
         world = GovernedWorld(rules=rules)
         assert world.do(AUTHOR, "proposal.shadow", {"proposal": world.propose(set_limit(limit))}).code == code
 
 
-def test_module_code_does_not_count_toward_the_state_size() -> None:
+def test_module_code_does_not_count_toward_the_state_size():
     world = create_world()
     assert set(world.put(bytes(4 * LIMIT))) == {"ok"}
     assert create_objects(world, "small", count=1, size=1) == ["ok"]
 
 
-def test_version_3_has_no_state_size_limit() -> None:
+def test_version_3_has_no_state_size_limit():
     world = create_world(rules=3)
     assert create_objects(world, "big", count=6, size=16_000) == ["ok"] * 6
     assert state_limit(world.tree) == 0
 
 
 @pytest.mark.parametrize("objects", [0, 100])
-def test_an_upgrade_sets_a_higher_limit_if_the_state_already_exceeds_the_default(
-    objects: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_an_upgrade_sets_a_higher_limit_if_the_state_already_exceeds_the_default(objects, monkeypatch):
     default = 1024 * 1024
     monkeypatch.setattr(capacity, "DEFAULT_STATE_LIMIT", default)
     world = GovernedWorld(rules=3)
@@ -225,14 +221,14 @@ def test_an_upgrade_sets_a_higher_limit_if_the_state_already_exceeds_the_default
     assert create_objects(world, "more", count=1, size=16_000) == ["ok"]
 
 
-def test_a_world_far_below_its_limit_uses_a_draft_without_size_accounting() -> None:
+def test_a_world_far_below_its_limit_uses_a_draft_without_size_accounting():
     tree = GovernedWorld(rules=BOUNDED_STATE).tree
     assert state_limit(tree) == DEFAULT_STATE_LIMIT
     assert type(capacity.open_draft(tree)) is StateDraft
 
 
 @pytest.mark.parametrize(("rules", "nonce_records"), [(3, 4), (4, 0)])
-def test_refused_actions_of_unregistered_actors_leave_no_record(rules: int, nonce_records: int) -> None:
+def test_refused_actions_of_unregistered_actors_leave_no_record(rules, nonce_records):
     world = create_world(rules=rules)
     assert world.do("bob", "agent.leave", {}).ok
     subscriptions = [{"action_kinds": ["agent.register"], "stage": "post_action"}]
@@ -249,7 +245,7 @@ def test_refused_actions_of_unregistered_actors_leave_no_record(rules: int, nonc
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_a_refused_action_takes_effect_at_most_once_if_it_is_included_again() -> None:
+def test_a_refused_action_takes_effect_at_most_once_if_it_is_included_again():
     world = create_world()
     early, registration = world.signed("eve", "agent.move", {"to": [1, 1]}), world.signed("eve", "agent.register", {})
     assert world.codes(early) == world.codes(early) == ["not_found"]
@@ -262,7 +258,7 @@ def test_a_refused_action_takes_effect_at_most_once_if_it_is_included_again() ->
     assert replay_events(world.first, world.events) == world.tree
 
 
-def test_only_the_owner_can_delete_an_object_and_its_id_can_then_be_reused() -> None:
+def test_only_the_owner_can_delete_an_object_and_its_id_can_then_be_reused():
     world, lamp = create_world(), {"object_id": "lamp"}
     assert world.do("ada", "object.create", {**lamp, "data": 1}).ok
     codes = [world.do(actor, "object.delete", lamp).code for actor in ("bob", "ada", "ada")]
@@ -274,7 +270,7 @@ def test_only_the_owner_can_delete_an_object_and_its_id_can_then_be_reused() -> 
 
 
 @pytest.mark.parametrize("rules", [0, 1, 3])
-def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
+def test_before_version_4_object_delete_is_a_custom_kind(rules):
     world = create_world(rules=rules)
     assert world.do("ada", "object.create", {"object_id": "lamp", "data": 1}).ok
     action = world.signed("ada", "object.delete", {"object_id": "lamp"})
@@ -289,7 +285,7 @@ def test_before_version_4_object_delete_is_a_custom_kind(rules: int) -> None:
     assert ObjectRecord.read(world.tree, "lamp") is not None
 
 
-def test_a_custom_object_delete_that_is_pending_during_the_upgrade_is_checked_again() -> None:
+def test_a_custom_object_delete_that_is_pending_during_the_upgrade_is_checked_again():
     world = create_world(rules=3)
     world.install("bin", lambda _: {}, subscriptions=[{"action_kinds": ["object.delete"], "stage": "post_action"}])
     action = world.signed("ada", "object.delete", {"anything": 1})

@@ -1,7 +1,5 @@
 """A seeded world gives each action and event a source of random numbers that follows from the agents' actions alone."""
 
-from __future__ import annotations
-
 import random
 from dataclasses import replace
 from typing import Any
@@ -73,7 +71,7 @@ def counters_of(world: GovernedWorld, owner: str) -> dict[str, int]:
     return {} if record is None else record.counters
 
 
-def test_each_agent_has_a_counter_for_each_kind_of_action_and_of_event() -> None:
+def test_each_agent_has_a_counter_for_each_kind_of_action_and_of_event():
     world = create_world()
     actions = [("ada", "dice.roll", {}), ("bob", "dice.roll", {}), ("ada", "dice.toss", {}), ("ada", "dice.roll", {})]
     assert play(world, *actions) == [
@@ -87,7 +85,7 @@ def test_each_agent_has_a_counter_for_each_kind_of_action_and_of_event() -> None
     assert seen(world) == [*events, "beat 1"]
 
 
-def test_an_action_that_a_module_refuses_or_fails_is_counted_but_its_events_are_not() -> None:
+def test_an_action_that_a_module_refuses_or_fails_is_counted_but_its_events_are_not():
     world = create_world()
     payloads: list[dict[str, Any]] = [{"refuse": True}, {"fail": True}, {}]
     sources = play(world, *[("ada", "dice.roll", payload) for payload in payloads])
@@ -95,7 +93,7 @@ def test_an_action_that_a_module_refuses_or_fails_is_counted_but_its_events_are_
     assert seen(world) == ["event ada dice.fell 0"]
 
 
-def test_an_action_that_reaches_no_module_is_not_counted() -> None:
+def test_an_action_that_reaches_no_module_is_not_counted():
     world = create_world()
     box = {"object_id": "box", "data": 1}
     assert world.codes(world.signed("ada", "dice.roll", {}, key="mallory")) == ["unauthorized"]
@@ -104,7 +102,7 @@ def test_an_action_that_reaches_no_module_is_not_counted() -> None:
     assert counters_of(world, "ada") == {}
 
 
-def test_a_refused_newcomer_draws_again_and_leaves_no_record() -> None:
+def test_a_refused_newcomer_draws_again_and_leaves_no_record():
     world = create_world()
     names = ["cy", "dee", "unwelcome", "unwelcome"]
     sources = play(world, *[(name, "agent.register", {}) for name in names])
@@ -112,21 +110,21 @@ def test_a_refused_newcomer_draws_again_and_leaves_no_record() -> None:
     assert not [key for key, _ in world.tree.items() if b"unwelcome" in key]
 
 
-def test_an_agent_that_returns_does_not_repeat_its_numbers() -> None:
+def test_an_agent_that_returns_does_not_repeat_its_numbers():
     world = create_world()
     before = play(world, ("cy", "agent.register", {}), ("cy", "dice.roll", {}))
     assert world.do("cy", "agent.leave", {}).ok
     assert not set(before) & set(play(world, ("cy", "agent.register", {}), ("cy", "dice.roll", {})))
 
 
-def test_the_seal_of_a_transcript_does_not_change_the_numbers_of_other_objects() -> None:
+def test_the_seal_of_a_transcript_does_not_change_the_numbers_of_other_objects():
     world = create_world()
     creations = [("ada", "object.create", {"object_id": name, "data": 1}) for name in ("record-1", "box")]
     assert play(world, *creations) == ["action ada seal: 0", "action ada object.create 0"]
     assert seen(world)[2] == "event ada object.created 0"
 
 
-def test_an_agent_has_a_bounded_number_of_counters_and_still_never_repeats_a_source() -> None:
+def test_an_agent_has_a_bounded_number_of_counters_and_still_never_repeats_a_source():
     world = create_world()
     actions = [("ada", f"dice.kind{index}", {"refuse": True}) for index in range(MAX_COUNTERS + 20)]
     sources = play(world, *actions, *actions)
@@ -134,7 +132,7 @@ def test_an_agent_has_a_bounded_number_of_counters_and_still_never_repeats_a_sou
     assert len(counters_of(world, "ada")) == MAX_COUNTERS + 1
 
 
-def test_a_full_state_gets_no_new_counter_and_refuses_no_action() -> None:
+def test_a_full_state_gets_no_new_counter_and_refuses_no_action():
     world = create_world()
     padded = replace(read_manifest(world.tree), content={"padding": "x" * 60_000})
     world.tree = world.tree.update({padded.key(): padded.encode()})
@@ -147,7 +145,7 @@ def test_a_full_state_gets_no_new_counter_and_refuses_no_action() -> None:
     assert len({*full, *later}) == 6
 
 
-def test_a_replaced_action_keeps_the_source_of_the_original() -> None:
+def test_a_replaced_action_keeps_the_source_of_the_original():
     def replace_action(given: dict[str, Any]) -> dict[str, Any]:
         override = {"kind": "dice.roll", "payload": {}}
         decision = {"action_id": given["action"]["action_id"], "verdict": "modify", "override_action": override}
@@ -158,7 +156,7 @@ def test_a_replaced_action_keeps_the_source_of_the_original() -> None:
     assert play(world, *[("ada", "agent.move", {"to": [1, 1]})] * 2) == [f"action ada agent.move {n}" for n in (0, 1)]
 
 
-def test_rules_that_are_called_alone_get_the_source_of_the_failed_call() -> None:
+def test_rules_that_are_called_alone_get_the_source_of_the_failed_call():
     def rules(given: dict[str, Any]) -> dict[str, Any]:
         selection = given["ctx"].get("rule")
         if selection is None:
@@ -173,7 +171,7 @@ def test_rules_that_are_called_alone_get_the_source_of_the_failed_call() -> None
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_blocks_and_batches_do_not_change_the_sources_and_the_events_rebuild_the_counters(seed: int) -> None:
+def test_blocks_and_batches_do_not_change_the_sources_and_the_events_rebuild_the_counters(seed):
     rng = random.Random(seed)
     choices: list[tuple[str, dict[str, Any]]] = [
         *[("dice.roll", {})] * 6,
@@ -198,7 +196,7 @@ def test_blocks_and_batches_do_not_change_the_sources_and_the_events_rebuild_the
     assert run(1, 0) == run(7, 0) == run(80, 0) == run(80, 16)
 
 
-def test_an_unseeded_world_has_no_sources_and_no_counters() -> None:
+def test_an_unseeded_world_has_no_sources_and_no_counters():
     world = create_world(is_seeded=False)
     world.sandbox.calls.clear()
     result = world.step(world.signed("ada", "dice.roll", {}))

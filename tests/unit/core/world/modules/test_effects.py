@@ -1,7 +1,5 @@
 """Effects and their receipts: authorized signers, settling exactly once, expiry, and the events that modules get."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 
@@ -94,7 +92,7 @@ def test_a_pending_effect_is_stored_with_the_hash_of_its_parameters():
 
 @pytest.mark.parametrize("by", ["eve", "worker", "ada", AUTHOR])
 @pytest.mark.parametrize("key", ["worker", AUTHOR])
-def test_any_agent_can_submit_a_receipt_which_settles_once_and_notifies_the_module(by: str, key: str):
+def test_any_agent_can_submit_a_receipt_which_settles_once_and_notifies_the_module(by, key):
     world = a_world()
     receipt = a_receipt(world, 1, key=key, cost_cents=12)
     result = world.step(world.signed(by, "effect.settle", {"receipt": receipt}))
@@ -142,7 +140,7 @@ def test_only_the_first_of_two_receipts_in_one_block_settles_the_effect():
         ({"result": "x" * MAX_RESULT_BYTES}, "too_large"),
     ],
 )
-def test_an_invalid_or_mismatched_receipt_is_refused(fields: dict[str, Any], code: str):
+def test_an_invalid_or_mismatched_receipt_is_refused(fields, code):
     world = a_world()
     assert submit_receipt(world, a_receipt(world, 1, key="worker", **fields)) == code
     assert pending_effects(world) == [1]
@@ -247,7 +245,7 @@ class TestExpiry:
     @pytest.mark.parametrize(
         "wrong", [{"expires_in": value} for value in (-1, 2**33, "1", None)] + [{"ref": "x" * 65}, {"ref": 1}, {"x": 1}]
     )
-    def test_an_invalid_effect_field_fails_the_module_call(self, wrong: dict[str, Any]):
+    def test_an_invalid_effect_field_fails_the_module_call(self, wrong):
         world = GovernedWorld()
         world.enter("ada")
         effect = {"kind": "mail.send", "params": 1, "cap_ref": "post", **wrong}

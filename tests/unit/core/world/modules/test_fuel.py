@@ -1,7 +1,5 @@
 """A world's fuel limit replaces that of the modules which declare the maximum, and the other limits grow with it."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -69,9 +67,7 @@ def failures_of(world: GovernedWorld) -> list[Any]:
         (DEFAULT_FUEL_LIMIT - 1, MAX_FUEL_LIMIT, (DEFAULT_FUEL_LIMIT - 1, 65_536, 65_536)),
     ],
 )
-def test_the_limits_of_a_call_follow_the_world_only_if_the_module_declares_the_maximum(
-    max_gas: int, fuel_limit: int, expected: tuple[int, int, int]
-) -> None:
+def test_the_limits_of_a_call_follow_the_world_only_if_the_module_declares_the_maximum(max_gas, fuel_limit, expected):
     world = create_world(lambda _: {}, fuel_limit, max_gas=max_gas)
     world.move("ada")
     fuel, memory_bytes, output_bytes = expected
@@ -87,7 +83,7 @@ def test_the_limits_of_a_call_follow_the_world_only_if_the_module_declares_the_m
         (MAX_LARGE_FUEL_LIMIT, 2048 * MIB, 128 * MIB),
     ],
 )
-def test_only_a_large_fuel_limit_lifts_the_bounds(fuel_limit: int, memory_bytes: int, output_bytes: int) -> None:
+def test_only_a_large_fuel_limit_lifts_the_bounds(fuel_limit, memory_bytes, output_bytes):
     world = create_world(lambda _: {}, fuel_limit, rules=LARGE_RUNS)
     world.move("ada")
     expected = CallLimits(fuel=fuel_limit, memory_bytes=memory_bytes, output_bytes=output_bytes)
@@ -106,13 +102,13 @@ def test_only_a_large_fuel_limit_lifts_the_bounds(fuel_limit: int, memory_bytes:
         (LARGE_RUNS, MAX_FUEL_LIMIT + 1, []),
     ],
 )
-def test_a_bound_of_nodes_names_the_setting_that_lifts_it(rules: int, fuel_limit: int, remedies: list[str]) -> None:
+def test_a_bound_of_nodes_names_the_setting_that_lifts_it(rules, fuel_limit, remedies):
     world = create_world(lambda _: {"remove": {f"a{index}": "" for index in range(65_537)}}, fuel_limit, rules=rules)
     world.move("ada")
     assert [failure["detail"].rpartition(": ")[2] for failure in failures_of(world)] == remedies
 
 
-def test_a_block_has_room_for_as_many_full_calls_as_with_the_default() -> None:
+def test_a_block_has_room_for_as_many_full_calls_as_with_the_default():
     world = create_world(lambda _: {}, MAX_FUEL_LIMIT)
     world.sandbox.fuel = MAX_FUEL_LIMIT - 10_000  # routing uses a little fuel too
     world.step(*[world.signed("ada", "agent.move", {"to": [1, 1]}) for _ in range(30)])
@@ -120,7 +116,7 @@ def test_a_block_has_room_for_as_many_full_calls_as_with_the_default() -> None:
     assert [failure["code"] for failure in failures_of(world)] == ["step_limit_exceeded"]
 
 
-def test_rules_are_still_called_alone_after_one_has_used_a_high_limit() -> None:
+def test_rules_are_still_called_alone_after_one_has_used_a_high_limit():
     def rules(given: dict[str, Any]) -> dict[str, Any]:
         selection = given["ctx"].get("rule")
         if selection == {}:
@@ -137,7 +133,7 @@ def test_rules_are_still_called_alone_after_one_has_used_a_high_limit() -> None:
 
 
 @pytest.mark.parametrize(("count", "codes"), [(2048, []), (2049, ["invalid_output"])])
-def test_twice_the_fuel_can_change_twice_the_rows(count: int, codes: list[str]) -> None:
+def test_twice_the_fuel_can_change_twice_the_rows(count, codes):
     world = create_world(lambda _: {"rows": {f"fish/{index}": 1 for index in range(count)}}, 2 * DEFAULT_FUEL_LIMIT)
     world.move("ada")
     assert [failure["code"] for failure in failures_of(world)] == codes
@@ -157,7 +153,7 @@ def test_twice_the_fuel_can_change_twice_the_rows(count: int, codes: list[str]) 
         (SCALED_COUNTS, 63, 64, ["64 emits, at most 63: raise max_emits in the module's manifest"]),
     ],
 )
-def test_events_grow_with_the_fuel_from_version_5(rules: int, max_emits: int, count: int, details: list[str]) -> None:
+def test_events_grow_with_the_fuel_from_version_5(rules, max_emits, count, details):
     output = {"emits": [{"kind": "lake.caught", "payload": {}}] * count}
     world = create_world(lambda _: output, 2 * DEFAULT_FUEL_LIMIT, rules=rules, max_emits=max_emits)
     world.move("ada")
@@ -168,14 +164,14 @@ def test_events_grow_with_the_fuel_from_version_5(rules: int, max_emits: int, co
     ("rules", "count", "codes"),
     [(FUEL_LIMITS, 257, ["invalid_output"]), (SCALED_COUNTS, 512, []), (SCALED_COUNTS, 513, ["invalid_output"])],
 )
-def test_removals_grow_with_the_fuel_from_version_5(rules: int, count: int, codes: list[str]) -> None:
+def test_removals_grow_with_the_fuel_from_version_5(rules, count, codes):
     output = {"remove": {f"a{index}": "" for index in range(count)}}
     world = create_world(lambda _: output, 2 * DEFAULT_FUEL_LIMIT, rules=rules)
     world.move("ada")
     assert [failure["code"] for failure in failures_of(world)] == codes
 
 
-def test_the_highest_fuel_limit_only_doubles_the_events_of_a_block() -> None:
+def test_the_highest_fuel_limit_only_doubles_the_events_of_a_block():
     output = {"emits": [{"kind": "lake.caught", "payload": {}}] * 35_000}
     world = create_world(lambda _: output, MAX_FUEL_LIMIT, rules=SCALED_COUNTS, max_emits=64, max_output_bytes=2**18)
     result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in (1, 2, 3)])
@@ -184,7 +180,7 @@ def test_the_highest_fuel_limit_only_doubles_the_events_of_a_block() -> None:
 
 
 @pytest.mark.parametrize("rules", [0, 1, 3, MAX_PROTOCOL_VERSION])
-def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules: int) -> None:
+def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules):
     results = [create_world(failing("out_of_fuel", text), rules=rules).move("ada") for text in ("", PLACE)]
     assert results[0].events == results[1].events
     assert [list(result.failure_places.values()) for result in results] == [[], [PLACE]]
@@ -210,14 +206,14 @@ def test_the_line_of_a_call_that_ran_out_of_fuel_never_enters_a_block(rules: int
         ({"rules": 3}, "its max_gas of 10000000: do less at once, or in parts at beats"),
     ],
 )
-def test_the_failure_names_the_setting_that_would_help(options: dict[str, int], detail: str) -> None:
+def test_the_failure_names_the_setting_that_would_help(options, detail):
     world = create_world(failing("out_of_fuel"), **options)
     world.move("ada")
     assert [failure["detail"] for failure in failures_of(world)] == [f"it needs more than {detail}"]
 
 
 @pytest.mark.parametrize(("rules", "field"), [(LARGE_RUNS, "genesis"), (GOVERNED_FUEL, "governance")])
-def test_a_client_corrects_the_remedy_that_older_versions_have_hashed(rules: int, field: str) -> None:
+def test_a_client_corrects_the_remedy_that_older_versions_have_hashed(rules, field):
     world = create_world(failing("out_of_fuel"), rules=rules)
     assert world.move("ada").peak_fuel == {"lake": DEFAULT_FUEL_LIMIT}
     detail = failures_of(world)[0]["detail"]
@@ -225,7 +221,7 @@ def test_a_client_corrects_the_remedy_that_older_versions_have_hashed(rules: int
     assert str(ActionNotTaken("rule_failed", detail)).count("spec.governance.fuelLimit") == 1
 
 
-def test_a_proposal_changes_the_limit_from_the_next_block_and_its_events_replay() -> None:
+def test_a_proposal_changes_the_limit_from_the_next_block_and_its_events_replay():
     world = create_world(lambda _: {}, rules=GOVERNED_FUEL)
     proposal = {"proposal": world.propose({"fuel_limit": 40_000_000})}
     world.do(AUTHOR, "proposal.shadow", proposal)
@@ -241,7 +237,7 @@ def test_a_proposal_changes_the_limit_from_the_next_block_and_its_events_replay(
     assert limits == [(DEFAULT_FUEL_LIMIT, 65_536), (40_000_000, 262_144)]
 
 
-def test_governance_works_at_both_ends_of_the_range_while_every_call_fails() -> None:
+def test_governance_works_at_both_ends_of_the_range_while_every_call_fails():
     world = GovernedWorld(rules=GOVERNED_FUEL)
     everything = [{"event_kinds": ["*"]}, {"action_kinds": ["*"], "stage": "pre_action"}]
     limits = {**LIMITS, "max_gas": DEFAULT_FUEL_LIMIT}
@@ -254,7 +250,7 @@ def test_governance_works_at_both_ends_of_the_range_while_every_call_fails() -> 
 
 
 @pytest.mark.parametrize("limit", [0, MIN_FUEL_LIMIT - 1, MAX_FUEL_LIMIT + 1, "20000000", True, None])
-def test_an_invalid_limit_cannot_be_proposed(limit: Any) -> None:
+def test_an_invalid_limit_cannot_be_proposed(limit):
     for rules, message in ((GOVERNED_FUEL, "must be"), (LARGE_RUNS, "is not a known field")):
         world = GovernedWorld(rules=rules)
         payload = {"base": read_manifest(world.tree).hash, "changes": {"fuel_limit": limit}}

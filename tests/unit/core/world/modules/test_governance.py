@@ -1,7 +1,5 @@
 """Governance of a running world: artifact uploads, the life cycle of proposals, and authorization."""
 
-from __future__ import annotations
-
 import dataclasses
 from typing import Any
 

@@ -1,7 +1,5 @@
 """The template for the input of module calls, which encodes everything but the trigger and the state once per step."""
 
-from __future__ import annotations
-
 import random
 
 import pytest

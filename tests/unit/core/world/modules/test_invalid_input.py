@@ -1,7 +1,5 @@
 """Arbitrary module outputs and governance payloads lead to events and receipts, and never make a step raise."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """After a failed call for an event, the kernel calls each rule of a module alone, within the limits of the block."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.world.modules.execution import STEP_CALLS, STEP_FUEL

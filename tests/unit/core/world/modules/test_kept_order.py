@@ -1,7 +1,5 @@
 """Only a module that keeps order, in a world of protocol version 8, can produce or see tuples and unsorted maps."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -42,14 +40,14 @@ def test_the_journal_restores_a_row_with_its_order_and_its_tuple():
 
 @pytest.mark.parametrize("output", [{"result": NEWS}, {"result": (1,)}])
 @pytest.mark.parametrize(("rules", "keeps_order"), [(ORDERED_VALUES - 1, True), (ORDERED_VALUES, False)])
-def test_any_other_module_must_still_sort_its_output(output: Any, rules: int, keeps_order: bool):
+def test_any_other_module_must_still_sort_its_output(output, rules, keeps_order):
     world = a_world(output, rules=rules, keeps_order=keeps_order)
     assert world.move("ada").receipts[0].message == "writer failed: is not a deterministic encoding"
     assert "ordered" not in decode_value(world.sandbox.calls[-1].input)["ctx"]
 
 
 @pytest.mark.parametrize(("keeps_order", "expected"), [(True, encode_ordered), (False, encode_value)])
-def test_a_reader_gets_rows_and_events_in_the_encoding_that_it_has_declared(keeps_order: bool, expected: Any):
+def test_a_reader_gets_rows_and_events_in_the_encoding_that_it_has_declared(keeps_order, expected):
     world = a_world({"rows": {"t/k": ROW}, "emits": [{"kind": "town.news", "payload": NEWS}]})
     news = [{"event_kinds": ["town.news"], "stage": "post_event"}]
     reader = install(world, "reader", lambda _: {}, news, keeps_order=keeps_order)

@@ -1,7 +1,5 @@
 """The kernel admits floats from protocol version 5 on, and only for the modules that can read them."""
 
-from __future__ import annotations
-
 import pytest
 
 from agentworld_core.errors import InvalidField

@@ -3,8 +3,6 @@
 Helpers, the agents with a governance key, are not counted or listed as inhabitants of the world.
 """
 
-from __future__ import annotations
-
 import dataclasses
 
 import pytest

@@ -1,7 +1,5 @@
 """From protocol version 4 on, subscription filters and the instantiation of modules count against a block's fuel."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -38,7 +36,7 @@ def chat_world(rules: int, filters: Any, **limits: int) -> GovernedWorld:
 @pytest.mark.parametrize(
     ("filters", "text", "count"), [(NEVER, "a", 300), (SLOW_GLOB, "a" * 4000, 5)], ids=["eq", "glob"]
 )
-def test_filters_count_against_the_fuel_of_the_block_from_version_4_on(filters: Any, text: str, count: int):
+def test_filters_count_against_the_fuel_of_the_block_from_version_4_on(filters, text, count):
     world = chat_world(3, filters)
     assert set(world.codes(*say(world, text, count))) == {"ok"}
 
@@ -72,7 +70,7 @@ def test_the_filters_for_the_events_of_one_action_stop_at_the_fuel_of_the_block(
 
 @pytest.mark.usefixtures("small_blocks")
 @pytest.mark.parametrize("max_batch", [0, 64], ids=["single calls", "batches"])
-def test_looking_ahead_stops_evaluating_filters_at_the_fuel_of_the_block(max_batch: int):
+def test_looking_ahead_stops_evaluating_filters_at_the_fuel_of_the_block(max_batch):
     def lines_with(rules: int) -> int:
         world = create_world(rules=rules)
         subscription = {"action_kinds": ["chat.say"], "stage": "post_action"}
@@ -98,9 +96,7 @@ def register(world: GovernedWorld, code: bytes) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize(("rules", "elements", "exhausted"), [(3, 60_000, False), (4, 60_000, True), (4, 4000, False)])
-def test_element_segments_count_against_the_fuel_of_the_block_from_version_4_on(
-    rules: int, elements: int, exhausted: bool
-):
+def test_element_segments_count_against_the_fuel_of_the_block_from_version_4_on(rules, elements, exhausted):
     world = create_world(rules=rules)
     world.decide(register(world, with_elements(elements)))
     result = world.step(*[world.signed("ada", "agent.move", {"to": [x, 0]}) for x in range(100)])
@@ -109,7 +105,7 @@ def test_element_segments_count_against_the_fuel_of_the_block_from_version_4_on(
 
 
 @pytest.mark.parametrize(("rules", "errors"), [(3, []), (4, [LIMITS_EXCEEDED])])
-def test_a_dry_run_refuses_a_huge_element_section_in_version_4_only(rules: int, errors: list[str]):
+def test_a_dry_run_refuses_a_huge_element_section_in_version_4_only(rules, errors):
     world = create_world(rules=rules)
     number = world.propose(register(world, with_elements(70_000)))
     world.do(AUTHOR, "proposal.shadow", {"proposal": number})

@@ -1,7 +1,5 @@
 """Strict parsing of manifests, filters, change sets and patches. Each error names the invalid field."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import re

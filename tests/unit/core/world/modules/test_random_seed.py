@@ -3,8 +3,6 @@
 It is derived from the hash of the previous block and the module id.
 """
 
-from __future__ import annotations
-
 from dataclasses import replace
 from typing import Any
 
@@ -38,7 +36,7 @@ def chances(world: GovernedWorld, *kinds: str) -> list[tuple[str, Any]]:
     return [(item["ctx"]["module_id"], item["ctx"].get("chance")) for item in given]
 
 
-def test_all_calls_of_a_module_in_one_block_get_the_same_random_seed() -> None:
+def test_all_calls_of_a_module_in_one_block_get_the_same_random_seed():
     world = a_world("dice", "wheel")
     found = chances(world, *["dice.throw"] * 5, "agent.move")
     before = digest(f"block {world.height - 1}".encode()).hex()
@@ -49,7 +47,7 @@ def test_all_calls_of_a_module_in_one_block_get_the_same_random_seed() -> None:
     assert not set(found) & set(chances(world, "dice.throw"))
 
 
-def test_the_hash_that_seeds_a_block_cannot_be_computed_without_signatures_that_players_never_see() -> None:
+def test_the_hash_that_seeds_a_block_cannot_be_computed_without_signatures_that_players_never_see():
     proposer = signer("proposer")
     parameters = replace(NEW_WORLD, leaseless=True)
     genesis = solo_genesis("aurora", proposer, signer("governance"), parameters=parameters, created_at_ms=0)
@@ -63,5 +61,5 @@ def test_the_hash_that_seeds_a_block_cannot_be_computed_without_signatures_that_
     assert block_hash_of(replace(guess, signature=bundle.block.signature)) != block_hash_of(bundle.block)
 
 
-def test_modules_get_no_random_seed_in_version_0() -> None:
+def test_modules_get_no_random_seed_in_version_0():
     assert chances(a_world("dice", rules=0), "dice.throw") == [("dice", None)]

@@ -1,7 +1,5 @@
 """A proposal can roll a module back to its previous version, together with its state."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest
@@ -134,7 +132,7 @@ def test_a_rollback_does_not_affect_other_modules():
         {**ROLLBACK, "deactivate": [{"module_id": "tally", "reason": ""}]},
     ],
 )
-def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes: dict[str, Any]):
+def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes):
     world = a_world()
     number = world.propose(changes)
     assert world.do(AUTHOR, "proposal.shadow", {"proposal": number}).code == "shadow_failed"
@@ -152,7 +150,7 @@ def test_the_dry_run_fails_for_an_unknown_module_or_a_conflicting_change(changes
         {"rollback": "tally"},
     ],
 )
-def test_a_malformed_rollback_is_refused_when_the_proposal_is_created(wrong: dict[str, Any]):
+def test_a_malformed_rollback_is_refused_when_the_proposal_is_created(wrong):
     world = a_world()
     refused = world.do(AUTHOR, "proposal.create", {"base": read_manifest(world.tree).hash, "changes": wrong})
     assert refused.code == "invalid_field"

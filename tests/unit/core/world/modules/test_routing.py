@@ -1,7 +1,5 @@
 """Routing of actions and events to modules, and the handling of their outputs, limits and failures."""
 
-from __future__ import annotations
-
 from typing import Any
 
 import pytest

@@ -1,7 +1,5 @@
 """Random schedules with modules and governance are deterministic, and their events rebuild the state."""
 
-from __future__ import annotations
-
 import os
 import subprocess
 import sys
