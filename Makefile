@@ -76,14 +76,14 @@ times: ## List the cost of each test directory and of the most expensive files, 
 
 CORES = $(shell getconf _NPROCESSORS_ONLN)
 RUN_STAGES = SKIP_PASSED=$(abspath $(or $(SKIP_PASSED),$(TIMES_DIR)/test.tsv)) hack/stages
-# These stages keep all cores busy. The unit tests get one more process, because they wait for a fifth of their time.
-FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$$(($(CORES) + 1))" \
-  "simulation PROCESSES=$(CORES) SEEDS=$(SEEDS)"
+# One process more than cores, because the unit tests spend a fifth of their time waiting.
+FIRST_STAGES = static $(if $(SKIP_PASSED),,test) "unit PROCESSES=$$(($(CORES) + 1))"
 CLUSTER_STAGES = cluster-images cluster e2e
-# The tests of real processes often wait, so they run in lanes. Other work beside them would not save time: an idle
-# cluster or world uses CPU time too, and would run for longer.
-OTHER_LANES = --lane process-tests newest-python \
-  --lane browser-tests "previous-release PROCESSES=$$((($(CORES) + 1) / 2))" --lane compat chart other-engines
+# The tests of real processes often wait, so they run in lanes, and the simulators fill the gaps. The unit tests run
+# before them: an idle cluster or world uses CPU time too, and would run for longer.
+LANE_PROCESSES = PROCESSES=$$((($(CORES) + 1) / 2))
+OTHER_LANES = --lane process-tests --lane browser-tests "previous-release $(LANE_PROCESSES)" newest-python \
+  --lane compat chart other-engines "simulation $(LANE_PROCESSES) SEEDS=$(SEEDS)"
 test-all test-without-cluster: SEEDS = 8
 
 .PHONY: test-all
