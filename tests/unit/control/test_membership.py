@@ -101,6 +101,7 @@ async def test_key_is_rotated_on_request_and_on_schedule(home):
     check_directory_chain(home)
 
 
+@on_all_backends
 async def test_world_rotates_overdue_keys_one_at_a_time_and_includes_a_new_validator(home):
     await home.begin(world(3))
     home.now_ms += 100 * HOUR_MS

@@ -11,7 +11,8 @@ from tests.unit.operator.harness import running
 CAUSE = "the cause; the remedy"
 
 
-@pytest.mark.parametrize(("state", "reason", "count"), [("full", "StorageFull", 4), ("locked", "StorageLocked", 1)])
+@pytest.mark.parametrize(("state", "reason"), [("full", "StorageFull"), ("locked", "StorageLocked")])
+@pytest.mark.parametrize("count", [1, 4])
 async def test_storage_problem_is_named_until_it_ends(state, reason, count, monkeypatch):
     harness = await running(4)
     healthy_status, names = harness.nodes._status, [f"aurora-{number}" for number in range(count)]

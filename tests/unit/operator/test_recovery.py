@@ -312,18 +312,16 @@ async def test_former_world_is_reported_when_the_bucket_returns(buckets, listing
     assert condition(harness, "Stalled")[0] == "False"
 
 
+@pytest.mark.parametrize("spec", [{}, {"restore": CREATE}], ids=["new", "restore"])
 @pytest.mark.parametrize(
-    ("spec", "settings", "target_port", "advice"),
+    ("settings", "target_port", "advice"),
     [
-        pytest.param({}, {}, 9000, "", id="no_policy"),
-        pytest.param({}, {"object_store_ports": (9000,)}, 9000, "", id="allowed"),
-        pytest.param({}, {"object_store_ports": ()}, 6443, "", id="port_of_the_api_server"),
-        pytest.param({}, {"object_store_ports": (9000,)}, 7480, "7480, so add it to the Helm value", id="translated"),
-        pytest.param({}, {"object_store_ports": (9000,)}, "s3", "objectStorePorts has its target port", id="named"),
-        pytest.param(
-            {}, {"object_store_ports": (9000,), "object_store_to": ({},)}, 9000, "objectStoreTo", id="address"
-        ),
-        pytest.param({"restore": CREATE}, {"object_store_ports": (9000,)}, 7480, "port 7480, so add it", id="restore"),
+        pytest.param({}, 9000, "", id="no_policy"),
+        pytest.param({"object_store_ports": (9000,)}, 9000, "", id="allowed"),
+        pytest.param({"object_store_ports": ()}, 6443, "", id="port_of_the_api_server"),
+        pytest.param({"object_store_ports": (9000,)}, 7480, "port 7480, so add it to the Helm value", id="translated"),
+        pytest.param({"object_store_ports": (9000,)}, "s3", "objectStorePorts has its target port", id="named"),
+        pytest.param({"object_store_ports": (9000,), "object_store_to": ({},)}, 9000, "objectStoreTo", id="address"),
     ],
 )
 async def test_first_failure_names_the_helm_value_that_blocks_the_bucket(
