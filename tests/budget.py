@@ -16,25 +16,25 @@ from tests.times import Run, read_runs
 
 QUICK_TESTS = "make test"
 BUDGETS = {
-    QUICK_TESTS: 280,
-    "tests/chart": 100,
-    "tests/cluster": 100,
-    "tests/compat": 100,
-    "tests/e2e": 100,
-    "tests/install": 100,
-    "tests/integration": 100,
-    "tests/previous_release": 100,
-    "tests/simulation": 100,
-    "tests/unit": 100,
-    "tests/unit/agentworld": 100,
-    "tests/unit/cli": 100,
-    "tests/unit/client": 100,
-    "tests/unit/control": 100,
-    "tests/unit/core": 100,
-    "tests/unit/node": 100,
-    "tests/unit/operator": 100,
-    "tests/unit/sandbox": 100,
-    "tests/unit/supervisor": 100,
+    QUICK_TESTS: 300,
+    "tests/chart": 155,
+    "tests/cluster": 50,
+    "tests/compat": 390,
+    "tests/e2e": 1500,
+    "tests/install": 290,
+    "tests/integration": 1850,
+    "tests/previous_release": 460,
+    "tests/simulation": 950,
+    "tests/unit": 150,
+    "tests/unit/agentworld": 680,
+    "tests/unit/cli": 170,
+    "tests/unit/client": 90,
+    "tests/unit/control": 110,
+    "tests/unit/core": 140,
+    "tests/unit/node": 690,
+    "tests/unit/operator": 520,
+    "tests/unit/sandbox": 200,
+    "tests/unit/supervisor": 45,
 }
 """CPU seconds on CI's slow machine. A test counts for the innermost directory, and a quick one for `make test` too."""
 WORKLOAD_SECONDS = 0.13
@@ -45,16 +45,18 @@ REPORTED_FILES = 20
 def read_costs(record: Path) -> dict[str, float]:
     """Return the CPU seconds that each test of a record would take on CI's slow machine.
 
-    The rest of the stage's time, such as that of the collection and of detached processes, is spread over its tests.
+    The rest of the stage's time, such as that of the collection and of detached processes, is spread over its tests
+    by their wall time.
     """
     runs = read_runs(record)
-    recorded = sum(run.cpu for run in runs.values())
-    if not recorded:
+    if not runs:
         return {}
-    stage_file = record.with_suffix(".cpu")
-    total = float(stage_file.read_text(encoding="utf-8")) if stage_file.exists() else recorded
-    factor = total / recorded * WORKLOAD_SECONDS / average_workload(runs.values())
-    return {test_id: run.cpu * factor for test_id, run in runs.items()}
+    stage_file, rest = record.with_suffix(".cpu"), 0.0
+    if stage_file.exists():
+        rest = float(stage_file.read_text(encoding="utf-8")) - sum(run.cpu for run in runs.values())
+    rest_per_second = rest / max(1.0, sum(run.wall for run in runs.values()))
+    factor = WORKLOAD_SECONDS / average_workload(runs.values())
+    return {test_id: (run.cpu + run.wall * rest_per_second) * factor for test_id, run in runs.items()}
 
 
 def average_workload(runs: Iterable[Run]) -> float:

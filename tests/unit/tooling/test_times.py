@@ -53,7 +53,7 @@ def test_a_second_run_selects_only_the_tests_that_have_not_passed(tmp_path):
 
 
 def write_record(path, seconds, *, slowdown=1):
-    rows = [f"0\t{cpu}\t{slowdown * budget.WORKLOAD_SECONDS}\tyes\ttests/{test}\n" for test, cpu in seconds.items()]
+    rows = [f"{cpu}\t{cpu}\t{slowdown * budget.WORKLOAD_SECONDS}\tyes\ttests/{test}\n" for test, cpu in seconds.items()]
     path.write_text("wall\tcpu\tworkload_cpu\tpassed\ttest\n" + "".join(rows))
 
 
